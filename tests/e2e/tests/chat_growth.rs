@@ -171,8 +171,6 @@ impl Team {
 
     /// Activates a module without a loss, and returns the pause in seconds.
     async fn swap(&self, module: &str) -> Result<f64> {
-        // Without an image, the command's check would first replay every message, which takes a minute.
-        self.cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
         let output = self.cluster.replicator(&["module", "activate", module, "--timeout", "600", "-o", "json"]).await?;
         let done: Value = output.exits(0)?.json()?;
         ensure!(done["losses"] == json!([]), "{done}");

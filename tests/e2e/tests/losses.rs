@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs};
 
 use anyhow::{Result, ensure};
-use replicator_tests::{Cluster, chat, run, scenario, source};
+use replicator_tests::{Cluster, Load, chat, module, run, scenario, source};
 
 use crate::chat::chat_of_schema;
 
@@ -41,16 +41,64 @@ fn changes_of_tables_lose_no_rows_unasked() {
         let empty = s.dir().join("empty.sqlite").display().to_string();
         cluster.replicator(&["export", "--file", &empty]).await?.exits(0)?;
         let header = s.file("pet.csv", "owner\n")?.display().to_string();
+        let owners = s.file("owner.csv", "id\n")?.display().to_string();
         for command in [
             &["sql", "--write", "delete from owner"][..],
             &["sql", "--write", "--in-steps", "delete from owner"],
             &["import", "--replace", &empty],
             &["import", "--replace", &header],
+            &["import", "--replace", &owners, &header],
         ] {
-            let fill = "insert into owner values (1); insert into pet values (1)";
+            let fill = "insert or ignore into owner values (1); insert into pet values (1)";
             cluster.replicator(&["sql", "--write", fill]).await?.exits(0)?;
             needs_yes(&cluster, command, "pet", &["sql", "select count(*) from pet"]).await?;
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn change_that_would_be_rejected_asks_nothing() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &source().join("statemachine/typescript/tests/app.ts")).await?;
+        let create = "create table owner (id integer primary key, name not null); insert into owner values (1, 'Ann');
+            create table pet (owner references owner on delete cascade); insert into pet values (1)";
+        cluster.replicator(&["sql", "--write", create]).await?.exits(0)?;
+        let orphan = s.file("pet.csv", "owner\n2\n")?.display().to_string();
+        let unfit = s.file("unfit.sql", "create table other (id);")?.display().to_string();
+        for (command, reason) in [
+            (&["sql", "--write", "delete from owner; drop table note"][..], "note"),
+            (&["import", "--replace", &orphan], "line 2"),
+            (&["import", "--replace", &unfit, "--applied", "1"], "lacks the schema"),
+        ] {
+            let rejected = cluster.replicator(command).await?.exits(1)?.complains_of(&[reason])?;
+            ensure!(!rejected.stderr.contains("--yes"), "{command:?} asks: {}", rejected.stderr);
+        }
+        let changes = cluster.replicator(&["log", "changes"]).await?.exits(0)?.stdout;
+        ensure!(!changes.contains("import data"), "an unconfirmed import has reached the log: {changes}");
+        let hint = "pragma foreign_keys = off";
+        let rebuild = "create table next (id integer primary key, name); insert into next select * from owner;
+            drop table owner; alter table next rename to owner";
+        cluster.replicator(&["sql", "--write", rebuild]).await?.exits(1)?.complains_of(&["1 row of pet", hint])?;
+        cluster.replicator(&["sql", "--write", &format!("{hint}; {rebuild}")]).await?.exits(0)?;
+        let pets = cluster.replicator(&["sql", "select * from pet", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(pets["rows"] == serde_json::json!([[1]]), "{pets}");
+        Ok(())
+    });
+}
+
+#[test]
+fn check_of_a_swap_replays_no_long_log() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("counter")).await?;
+        let check = ["module", "activate", &s.next_version(&module("counter"))?, "--dry-run"];
+        cluster.replicator(&check).await?.exits(0)?;
+        ensure!(cluster.status(0).await?.snapshot_log_index == 0, "a short log was replaced by an image");
+        let load = Load::unpaced(&cluster, 0).await?;
+        load.advance(10_001).await?;
+        let acknowledged = load.settle(&cluster).await?;
+        cluster.replicator(&check).await?.exits(0)?;
+        ensure!(cluster.status(0).await?.snapshot_log_index >= acknowledged, "the check has replayed the log");
         Ok(())
     });
 }
@@ -69,6 +117,7 @@ fn swaps_lose_no_records_unasked() {
             (&["module", "rollback"][..], "groups: 1 record"),
             (&["module", "activate", &older], "groups: 1 record"),
             (&["module", "rollback", "--skip-check"], "may be lost"),
+            (&["module", "activate", &older, "--skip-check"], "may be lost"),
         ] {
             cluster.replicator(&["module", "activate", &with_groups]).await?.exits(0)?;
             for words in ["login ann", "group new Team"] {

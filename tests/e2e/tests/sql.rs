@@ -251,22 +251,25 @@ async fn import_and_export_csv(s: &Scenario, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Creates objects that `file` lacks, of which only one has rows of its own, and answers the import's question with no.
+/// Creates objects that `file` lacks, of which only one has rows of its own, and answers the import's question with no,
+/// and with Ctrl-C.
 async fn decline_loss_of_newer_table(cluster: &Cluster, file: &str) -> Result<()> {
     let newer = "create table [new keys] as select 7; create table unused (id); create view constant as select 1";
     sql(cluster, &["--write", newer]).await?.exits(0)?;
     let import = format!("'{}' import '{file}' --replace </dev/null", replicator().display());
-    // `script` gives the command a terminal.
-    let mut terminal = Command::new("script");
-    terminal.args(["--quiet", "--return", "--command", &import, "/dev/null"]).kill_on_drop(true);
-    terminal.env("REPLICATOR_ENDPOINTS", cluster.endpoints().join(","));
-    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let (mut screen, mut shown) = (terminal.stdout.take().context("no output")?, Vec::new());
-    while !shown.ends_with(b"[y/N] ") {
-        ensure!(screen.read_buf(&mut shown).await? > 0, "it doesn't ask: {}", String::from_utf8_lossy(&shown));
+    for keys in ["n\n", "y\x03"] {
+        // `script` gives the command a terminal.
+        let mut terminal = Command::new("script");
+        terminal.args(["--quiet", "--return", "--command", &import, "/dev/null"]).kill_on_drop(true);
+        terminal.env("REPLICATOR_ENDPOINTS", cluster.endpoints().join(","));
+        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let (mut screen, mut shown) = (terminal.stdout.take().context("no output")?, Vec::new());
+        while !shown.ends_with(b"[y/N] ") {
+            ensure!(screen.read_buf(&mut shown).await? > 0, "it doesn't ask: {}", String::from_utf8_lossy(&shown));
+        }
+        terminal.stdin.as_mut().context("no input")?.write_all(keys.as_bytes()).await?;
+        ensure!(terminal.wait().await?.code() == Some(1), "the import has gone on");
     }
-    terminal.stdin.as_mut().context("no input")?.write_all(b"n\n").await?;
-    ensure!(terminal.wait().await?.code() == Some(1), "the import has gone on");
     ensure!(rows(cluster, &["select * from [new keys]"]).await? == json!([[7]]), "the key is gone");
     Ok(())
 }

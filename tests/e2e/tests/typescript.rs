@@ -361,7 +361,8 @@ fn dev_follows_sources_migrations_and_the_page() {
         let app = Folder::new(s, "mine").await?;
         s.turn()?; // `dev` prefers fixed ports.
         let log = s.dir().join("dev.log");
-        let mut dev = app.command("dev app.ts").stdout(File::create(&log)?).spawn()?;
+        let file = File::create(&log)?;
+        let mut dev = app.command("dev app.ts").stderr(file.try_clone()?).stdout(file).spawn()?;
         let printed = async |words: &str, times: usize| {
             wait_until_within(STEP_MAX, &format!("dev prints {words:?}"), async || {
                 let printed = fs::read_to_string(&log)?;
@@ -392,6 +393,7 @@ fn dev_follows_sources_migrations_and_the_page() {
         printed("runs from log index", 3).await?;
         app.write("migrations/003_forget.sql", "delete from counter;")?;
         printed("no terminal", 1).await?;
+        printed("The version before goes on", 1).await?;
         ensure!(answer("query", "worth").await? == "6\n", "the row was deleted unasked");
 
         let pid = dev.id().context("dev has ended")?.to_string();

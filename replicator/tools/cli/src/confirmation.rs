@@ -2,21 +2,25 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead as _, BufReader, IsTerminal as _, Write as _},
+    io::{self, IsTerminal as _, Read as _, Write as _},
 };
 
-use rustix::termios::{QueueSelector, tcflush, tcgetpgrp};
+use rustix::termios::{OptionalActions, SpecialCodeIndex, tcgetattr, tcgetpgrp, tcsetattr};
 
 use crate::output::{self, Format};
 
-/// Why a command stops before a loss.
+/// The longest line that a terminal in canonical mode delivers.
+const LINE_BYTES_MAX: usize = 4096;
+
+/// Why [`confirm_loss`] has failed, so that the command must not make the change that would lose data.
 #[derive(Debug, thiserror::Error)]
 pub enum Unconfirmed {
-    /// Nobody could be asked about the loss that the text describes.
+    /// The command has neither `--yes` nor a terminal for a prompt. The string describes the data that would be lost.
     #[error(
         "{0}\nThere is no terminal at which to ask, so this isn't done. To accept the loss, run the command with --yes"
     )]
     NoTerminal(String),
+    /// The operator has answered the prompt with something other than a confirmation.
     #[error("it was not confirmed, so it isn't done")]
     Declined,
     #[error("can't ask for confirmation")]
@@ -55,11 +59,22 @@ pub fn confirm_loss(format: Format, loss: &str, is_accepted: bool, question: &Qu
     }
     let terminal = open_terminal().ok_or_else(|| Unconfirmed::NoTerminal(loss.to_owned()))?;
     output::print_remark(format, loss);
-    let _ = tcflush(&terminal, QueueSelector::IFlush); // Discard input typed before the prompt.
-    write!(io::stderr(), "{} ", question.prompt)?;
-    let mut typed = String::new();
-    BufReader::new(terminal).read_line(&mut typed)?;
-    if question.is_confirmed_by(&typed) { Ok(()) } else { Err(Unconfirmed::Declined) }
+    if question.is_confirmed_by(&prompt(&terminal, question.prompt)?) { Ok(()) } else { Err(Unconfirmed::Declined) }
+}
+
+/// Prints `text`, and returns the line that is then typed at `terminal`.
+///
+/// Ctrl-C ends the line and is part of it, so it never confirms. As a signal it would be ignored, because a command's
+/// handler for SIGINT runs on the thread that this read blocks.
+fn prompt(mut terminal: &File, text: &str) -> io::Result<String> {
+    let usual = tcgetattr(terminal)?;
+    let mut asking = usual.clone();
+    asking.special_codes[SpecialCodeIndex::VEOL] = std::mem::take(&mut asking.special_codes[SpecialCodeIndex::VINTR]);
+    tcsetattr(terminal, OptionalActions::Flush, &asking)?; // Also discards input typed before the prompt.
+    let mut line = [0; LINE_BYTES_MAX];
+    let read = write!(io::stderr(), "{text} ").and_then(|()| terminal.read(&mut line));
+    tcsetattr(terminal, OptionalActions::Now, &usual)?;
+    Ok(String::from_utf8_lossy(&line[..read?]).into_owned())
 }
 
 /// Opens the controlling terminal, if the process runs in its foreground and standard error shows prompts there.

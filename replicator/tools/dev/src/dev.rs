@@ -43,6 +43,8 @@ const LOG: &str = "log = \"warn,module=info\"\n";
 const START_ATTEMPTS_MAX: usize = 5;
 /// How long to wait for newly started nodes to respond to status requests.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The error if a command of this program can't be spawned.
+const PROGRAM_MISSING: &str = "can't run `replicator` again; if its file was replaced, start `replicator dev` again";
 
 #[derive(Debug, Args)]
 #[command(
@@ -232,10 +234,7 @@ fn replicator_command() -> anyhow::Result<Command> {
 
 /// Runs a command created by [`replicator_command`] to completion, and captures its output.
 async fn finish(mut command: Command) -> anyhow::Result<Output> {
-    command
-        .output()
-        .await
-        .context("can't run `replicator` again; if its file was replaced, start `replicator dev` again")
+    command.output().await.context(PROGRAM_MISSING)
 }
 
 /// Returns the error message that a `replicator` command has printed.

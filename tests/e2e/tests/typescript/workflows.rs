@@ -111,10 +111,7 @@ fn no_version_strands_a_run_unasked() {
         let file = s.dir().join("tables.sqlite").display().to_string();
         command(&cluster, &format!("export --file {file}")).await?.exits(0)?;
         for file in [file, empty] {
-            command(&cluster, &format!("import --replace --yes {file}"))
-                .await?
-                .exits(1)?
-                .complains_of(&["waiting runs"])?;
+            command(&cluster, &format!("import --replace {file}")).await?.exits(1)?.complains_of(&["waiting runs"])?;
         }
         let place = r#"run "a" of job, step 1: app.ts:3: "#;
         command(&cluster, &format!("module activate --yes {unfit}")).await?.exits(1)?.complains_of(&[place])?;
@@ -145,10 +142,11 @@ fn no_version_strands_a_run_unasked() {
         command(&cluster, &format!("module activate {slow}")).await?.exits(1)?.complains_of(&[r#"run "b""#, "fuel"])?;
         command(&cluster, "workflows --cancel b").await?.exits(0)?;
         shows("b", "status", "cancelled").await?;
-        let delete = ["sql", "--write", "--yes", "delete from rsm_runs"];
+        let delete = ["sql", "--write", "delete from rsm_runs"];
         cluster.replicator(&delete).await?.exits(1)?.complains_of(&["can only be read"])?;
         command(&cluster, &format!("module activate --yes {plain}")).await?.exits(0)?;
-        cluster.replicator(&delete).await?.exits(0).map(drop)
+        cluster.replicator(&delete).await?.exits(1)?.complains_of(&["also remove", "of rsm_messages"])?;
+        cluster.replicator(&[&delete[..], &["--yes"]].concat()).await?.exits(0).map(drop)
     });
 }
 

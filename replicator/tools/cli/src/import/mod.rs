@@ -123,7 +123,7 @@ impl ImportArgs {
         flaws.iter().for_each(|flaw| output::print_remark(self.cluster.format(), flaw));
         let upload = Upload::new(&self.cluster, &database).await?;
         if self.replace {
-            replacing::confirm(&mut writer, has_tables).await.map_err(explain_failure)?;
+            replacing::guard_database(&mut writer, has_tables).await.map_err(explain_failure)?;
         }
         let applied = self.applied.as_deref().map(|last| last.parse::<u64>().map_or_else(|_| last.into(), Value::from));
         let (bytes, replace) = (database.len(), self.replace);
@@ -161,7 +161,7 @@ impl ImportArgs {
         }
         if self.replace {
             rows.check_children(writer, &table.name).await.with_context(|| input.failed())?;
-            replacing::confirm_table(writer, &table.name, &rows).await.with_context(|| input.failed())?;
+            replacing::guard_table(writer, &table.name, &rows).await.with_context(|| input.failed())?;
         }
         let prefix = if self.files.len() > 1 { format!("{}: ", input.name) } else { String::new() };
         rows.remarks

@@ -1,4 +1,5 @@
-//! Guards the rows that `import --replace` deletes: rejects an empty input, and asks before all others.
+//! Guards the rows that `import --replace` deletes: rejects an empty input, and describes the loss for all others.
+//! [`TableWriter::confirm_import`] asks the operator about the loss.
 //!
 //! A SQLite file replaces the whole database, and not only the tables and columns of the file. Say that a service
 //! has gained the table `keys` and the column `customers.tier` since its first import. A second import of the old
@@ -25,28 +26,30 @@ fn explain_empty_input(tables: &str) -> String {
     )
 }
 
-/// If `table` has rows, fails if the input has neither `rows` nor a header, and unless the operator accepts their loss.
-pub(super) async fn confirm_table(writer: &mut TableWriter<'_>, table: &str, rows: &Rows) -> anyhow::Result<()> {
+/// Adds the present rows of `table`, if any, to the unconfirmed losses of `writer`. Fails if they would be replaced by an
+/// input with neither `rows` nor a header.
+pub(super) async fn guard_table(writer: &mut TableWriter<'_>, table: &str, rows: &Rows) -> anyhow::Result<()> {
     if may_have_rows(&mut writer.tables, table).await? {
         ensure!(!rows.lines.is_empty() || !rows.columns.is_empty(), explain_empty_input(table));
         let count = output::count(rows.lines.len(), "row");
-        writer.confirm(&format!("all present rows of {table} are deleted, and replaced by {count}"))?;
+        writer.unconfirmed_losses.push(format!("all present rows of {table} are deleted, and replaced by {count}"));
     }
     Ok(())
 }
 
-/// Names the cluster's tables that have rows. Fails unless the file `has_tables` and the operator accepts the loss.
-pub(super) async fn confirm(writer: &mut TableWriter<'_>, has_tables: bool) -> anyhow::Result<()> {
+/// Adds the cluster's tables that have rows to the unconfirmed losses of `writer`. Fails if there are such tables, unless
+/// the imported SQLite file `has_tables`.
+pub(super) async fn guard_database(writer: &mut TableWriter<'_>, has_tables: bool) -> anyhow::Result<()> {
     let mut filled = find_filled(&mut writer.tables).await?;
     filled.retain(|table| !matches!(table.as_str(), "rsm_logins" | "rsm_names"));
     filled.iter_mut().filter(|table| *table == "rsm_accounts").for_each(|table| *table += " (if the file has it)");
     if !filled.is_empty() {
         ensure!(has_tables, explain_empty_input(&filled.join(", ")));
-        writer.confirm(&format!(
+        writer.unconfirmed_losses.push(format!(
             "the file replaces the whole database, also tables and columns that it lacks. All present rows are deleted: {}\n\
              `replicator export --file before.sqlite` saves all tables as they are now",
             filled.join(", ")
-        ))?;
+        ));
     }
     Ok(())
 }

@@ -60,13 +60,22 @@ pub(super) struct RowSender<'a> {
 impl RowSender<'_> {
     /// Imports the rows of the file `name`, and returns the last log index.
     pub(super) async fn send(mut self, upload: Upload<'_>, name: &str) -> anyhow::Result<u64> {
-        let imported = self.import(&upload).await;
+        let (sql, bytes, replace) = (self.rows.insert.clone(), self.rows.values.len(), self.replaces);
+        let import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
+        let imported = match upload.confirm(&mut self.writer, &Call::ImportRows(import.clone()), Effort::Request).await
+        {
+            Ok(()) => {
+                let imported = self.import(&upload, import).await;
+                upload.end(&mut self.writer, imported).await
+            }
+            Err(error) => Err(error),
+        };
         let lines = &self.rows.lines;
         let failed = match self.batched.and_then(|rows| rows.checked_sub(1)) {
             Some(last) => format!("only the rows up to line {} were imported from {name}", lines[last]),
             None => format!("nothing was imported from {name}"),
         };
-        upload.end(&mut self.writer, imported).await.map_err(|error| match error.downcast() {
+        imported.map_err(|error| match error.downcast() {
             Ok(Refusal::Row { row, message }) if (1..=lines.len()).contains(&row) => {
                 anyhow!("{failed}: line {}: {message}", lines[row - 1])
             }
@@ -81,9 +90,7 @@ impl RowSender<'_> {
         })
     }
 
-    async fn import(&mut self, upload: &Upload<'_>) -> anyhow::Result<u64> {
-        let (sql, bytes, replace) = (self.rows.insert.clone(), self.rows.values.len(), self.replaces);
-        let import = RowImport { sql, id: upload.id(), bytes, replace, ..RowImport::default() };
+    async fn import(&mut self, upload: &Upload<'_>, import: RowImport) -> anyhow::Result<u64> {
         let last = || Call::ImportRows(import.clone());
         upload.stage(&mut self.writer).await?;
         let is_small =

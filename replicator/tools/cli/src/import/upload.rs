@@ -51,6 +51,17 @@ impl<'a> Upload<'a> {
         self.id.clone()
     }
 
+    /// Fails unless the operator accepts the loss of the rows that the import `call` replaces. Uploads nothing.
+    pub(super) async fn confirm(
+        &self,
+        writer: &mut TableWriter<'_>,
+        call: &Call,
+        effort: Effort,
+    ) -> anyhow::Result<()> {
+        let staging = self.chunks().map(|(offset, chunk)| self.chunk_request(offset, chunk));
+        run_until_signal(writer.confirm_import(staging, call, effort)).await.flatten()
+    }
+
     pub(super) async fn stage(&self, writer: &mut TableWriter<'_>) -> anyhow::Result<()> {
         match run_until_signal(self.send_chunks(&mut writer.tables)).await.flatten() {
             // Staged data isn't in any table, so it doesn't matter whether the last chunk has arrived.
@@ -74,6 +85,7 @@ impl<'a> Upload<'a> {
     /// Stages the data, and imports it in a single request, however long that takes. Returns the module's response and
     /// its log index.
     pub(super) async fn import_at_once(self, writer: &mut TableWriter<'_>, call: Call) -> anyhow::Result<(Value, u64)> {
+        self.confirm(writer, &call, Effort::Unknown).await?;
         let imported = match self.stage(writer).await {
             Ok(()) => run_until_signal(writer.execute(call, Effort::Unknown)).await.context(OutcomeUnknown).flatten(),
             Err(error) => Err(error),
@@ -93,12 +105,17 @@ impl<'a> Upload<'a> {
 
     async fn send_chunks(&self, tables: &mut LiveTables) -> anyhow::Result<()> {
         let bar = output::bar("uploading", self.data.len() as u64, output::BYTES);
-        for offset in (0..self.data.len().max(1)).step_by(self.chunk_bytes) {
-            let chunk = &self.data[offset..self.data.len().min(offset + self.chunk_bytes)];
+        for (offset, chunk) in self.chunks() {
             tables.execute_idempotent(self.chunk_request(offset, chunk)).await?;
             bar.inc(chunk.len() as u64);
         }
         Ok(())
+    }
+
+    /// Returns each chunk of the data with its offset. Empty data has one empty chunk.
+    fn chunks(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        let offsets = (0..self.data.len().max(1)).step_by(self.chunk_bytes);
+        offsets.map(|offset| (offset, &self.data[offset..self.data.len().min(offset + self.chunk_bytes)]))
     }
 
     fn chunk_request(&self, offset: usize, chunk: &[u8]) -> Bytes {

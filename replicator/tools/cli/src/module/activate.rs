@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::{
     losses::{
-        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, losses_json, losses_text, one_way_text,
+        LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, loss_text, losses_json, one_way_text,
         stranded_text,
     },
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
@@ -224,7 +224,10 @@ impl SwitchArgs {
             .try_for_each(|check| self.check_runs(check).and_then(|()| self.check_pause(check)))?;
         let (loss, check) = match rehearsed {
             Err(failure) if self.max_pause.is_some() => return Err(failure),
-            Ok(Some(check)) => (loss_text(&check.rehearsal), Some(check)),
+            Ok(Some(check)) => {
+                let Rehearsal { new: (_, module), losses, stranded, .. } = &check.rehearsal;
+                (loss_text(module, losses, stranded), Some(check))
+            }
             Ok(None) => return Ok(None),
             Err(Failure::Failed(error)) if matches!(error.downcast_ref(), Some(OfflineError::Backfill(_))) => {
                 return Err(error.into());
@@ -293,14 +296,6 @@ impl SwitchArgs {
         }
         Ok(self.finish_migrations(&named).await?)
     }
-}
-
-/// Describes the data that a swap loses, or else its changes to the past of waiting runs. None if there is neither.
-fn loss_text(Rehearsal { new: (_, module), losses, stranded, .. }: &Rehearsal) -> Option<String> {
-    if !losses.list.is_empty() {
-        return Some(format!("{module} loses this data:\n{}", losses_text(losses).trim_end()));
-    }
-    (!stranded.changed_calls.is_empty()).then(|| format!("{module} changes the past of waiting runs"))
 }
 
 /// Resolves `--expected`, or else returns the active module's hash. It is resolved only once, so that the activation is

@@ -37,12 +37,12 @@ pub(super) struct LossCheck {
 /// Maximum number of retries of a failed state download.
 const RETRIES_MAX: usize = 2;
 
-/// Downloads the newest image and the log after it. After a failure, retries with another replica.
+/// Downloads a recent image and the log after it. After a failure, retries with another replica.
 async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
     let mut failed: Vec<String> = Vec::new();
     loop {
         let replica = Replica::choose_avoiding(cluster, None, &failed).await?;
-        match replica.download(Reach::NewestImage).await {
+        match replica.download(Reach::Present).await {
             Err(_) if failed.len() < RETRIES_MAX => failed.push(replica.status.node_id.clone()),
             history => return Ok((history?, replica)),
         }
@@ -133,6 +133,15 @@ fn default_folder() -> anyhow::Result<PathBuf> {
     let folder = |name| env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
     let base = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
     Ok(base.ok_or_else(|| anyhow!("HOME isn't set, and --save-dir names no folder"))?.join("replicator"))
+}
+
+/// Describes what the operator must accept before a swap to `module`: the data that it loses, or else its changes to the
+/// past of waiting runs. None if there is neither.
+pub(super) fn loss_text(module: &str, losses: &Losses, runs: &StrandedRuns) -> Option<String> {
+    if !losses.list.is_empty() {
+        return Some(format!("{module} loses this data:\n{}", losses_text(losses).trim_end()));
+    }
+    (!runs.changed_calls.is_empty()).then(|| format!("{module} changes the past of waiting runs"))
 }
 
 /// Formats each data loss as an indented line.

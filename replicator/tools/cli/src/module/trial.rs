@@ -15,7 +15,10 @@ use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 
 pub use super::check::{finding_style, judge};
-use super::online::{Reach, Replica};
+use super::{
+    losses::loss_text,
+    online::{Reach, Replica},
+};
 use crate::{Failure, output::Format, replay::source::on_machine_thread};
 
 /// Module memory size from which a comparison optimises for memory use instead of speed.
@@ -33,7 +36,16 @@ pub async fn check(module: Bytes, requests: u64, config: Bytes) -> Result<Report
     .await
 }
 
-/// Compares `module` with the active module over a replica's `last` entries. Returns the output of `module diff`.
+/// The result of [`compare`].
+#[derive(Debug)]
+pub struct Comparison {
+    /// The output of `module diff`.
+    pub text: String,
+    /// Whether `module activate` would ask about a loss.
+    pub has_loss: bool,
+}
+
+/// Compares `module` with the active module over a replica's `last` entries.
 ///
 /// # Errors
 /// If the replica's history can't be read, or if the module can't take over its state.
@@ -42,7 +54,7 @@ pub async fn compare(
     (endpoint, status): (&str, &pb::StatusResponse),
     module: Bytes,
     last: u64,
-) -> Result<String, Failure> {
+) -> Result<Comparison, Failure> {
     if status.memory_bytes >= LARGE_MEMORY_BYTES {
         keep_memory_once();
     }
@@ -51,7 +63,8 @@ pub async fn compare(
         let until = history.committed().ok_or(OfflineError::Empty)?;
         let entries = LogIndex(until.0.saturating_sub(last))..=until;
         let compared = compare_modules(&history, module, entries, &mut |_| {}, &mut || {})?;
-        Ok(super::diff::text(&compared, Duration::ZERO))
+        let has_loss = loss_text(&compared.new.1, &compared.losses, &compared.stranded).is_some();
+        Ok(Comparison { text: super::diff::text(&compared, Duration::ZERO), has_loss })
     })
     .await
 }

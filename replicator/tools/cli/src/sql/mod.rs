@@ -28,6 +28,7 @@ use self::{
 };
 use crate::{
     ClusterArgs, Failure,
+    confirmation::Unconfirmed,
     export::{RowFormat, RowWriter, StateArgs},
     output::{self, Format},
 };
@@ -91,7 +92,8 @@ pub(super) async fn run(args: SqlArgs) -> Result<(), Failure> {
     let parameters = args.parameters.iter().map(|text| plain_number(text).unwrap_or_else(|| text.as_str().into()));
     let format = args.format.or(args.semicolons.then_some(RowFormat::Csv));
     let writer = format.map(|format| RowWriter::new(format, args.semicolons)).transpose()?;
-    let (result, log_index) = args.run(parameters.collect()).await.map_err(add_advice)?;
+    let (result, log_index) =
+        args.run(parameters.collect()).await.map_err(|failure| add_advice(failure, args.in_steps || args.resume))?;
     args.print(result, writer, log_index)
 }
 
@@ -210,11 +212,13 @@ fn query(replay: &mut Replay<'_>, request: &Bytes) -> Result<Value, Failure> {
     }
 }
 
-/// Appends advice for the operator to known SQL failures.
-fn add_advice(failure: Failure) -> Failure {
+/// Appends advice for the operator to known SQL failures. SQL that `is_stepwise` is a single statement, so it can't
+/// begin with a pragma.
+fn add_advice(failure: Failure, is_stepwise: bool) -> Failure {
     let Failure::Failed(error) = failure else { return failure };
     let advice = match error.downcast_ref() {
         _ if error.is::<OutcomeUnknown>() => "Look at the data before you repeat it",
+        _ if error.is::<Unconfirmed>() && !is_stepwise => "To rebuild a table, begin with `pragma foreign_keys = off`",
         Some(Refusal::Sql(message)) if message.contains("read-only") => "Give --write to change a running cluster",
         Some(Refusal::OutOfFuel) => {
             "Do less at once, or raise the limit: `replicator limits --query-fuel`, or `--apply-fuel` for --write"

@@ -15,7 +15,7 @@ use super::{
     protocol::{BackfillTimer, Call, Migrations, Refusal},
     writer::{OUTDATED_SDK, TableWriter, new_id},
 };
-use crate::{output, run_until_signal};
+use crate::{confirmation::Unconfirmed, output, run_until_signal};
 
 pub(crate) const ROWS_BAR: &str = "{prefix} {wide_bar} {pos}/{len} rows";
 const WATCH_PERIOD: Duration = Duration::from_millis(200);
@@ -69,6 +69,7 @@ impl TableWriter<'_> {
             Some(Refusal::Sql(_)) if changes == 0 => error,
             Some(Refusal::Sql(_)) => error.context(format!("earlier steps have changed {changes} rows, which stay so")),
             Some(_) if number == 0 && !resumes => error,
+            None if number == 0 && error.is::<Unconfirmed>() => error,
             // A step whose response was lost may have changed more rows.
             _ => {
                 let advice = if sql.is_some() { "; the same command with --resume goes on" } else { "" };

@@ -2,10 +2,16 @@
 //!
 //! The module rejects a request that deletes rows of other tables, and the host aborts a request that runs out of fuel.
 //! Neither has an effect, so the command can report the losses, or measure the pause locally, and then retry.
+//!
+//! The module reports such losses before its last checks, and doesn't report the rows that an import replaces. So a
+//! request is rehearsed on a local copy of the state before the operator is asked, and a rejection precedes the question.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    mem,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use bytes::Bytes;
 use clap::Args;
 use replicator_offline::{OfflineError, Replay, check::LONG_SQL_OPERATOR, client_response};
@@ -18,7 +24,7 @@ use super::{
 };
 use crate::{
     ClusterArgs, Failure,
-    confirmation::{Question, Unconfirmed, confirm_loss},
+    confirmation::{Question, confirm_loss},
     export::StateArgs,
     module::losses::announce_pause,
     output,
@@ -52,6 +58,18 @@ pub(crate) enum Effort {
     Conclusion,
 }
 
+impl Effort {
+    /// Whether the write has no fallback to smaller requests if it is too long.
+    const fn is_indivisible(self) -> bool {
+        matches!(self, Self::Unknown | Self::Conclusion)
+    }
+}
+
+/// The cluster's state couldn't be rebuilt locally, for this reason, so a request's outcome is unknown.
+#[derive(Debug, thiserror::Error)]
+#[error("can't try it on this computer: {0}")]
+struct NotRehearsed(String);
+
 pub(crate) struct TableWriter<'a> {
     pub(crate) cluster: &'a ClusterArgs,
     pub(crate) args: &'a WriteArgs,
@@ -59,7 +77,9 @@ pub(crate) struct TableWriter<'a> {
     /// Whether a stepwise statement, such as a backfill, was unfinished when the command began.
     pub(super) has_unfinished: bool,
     refuses_losses: bool,
-    /// The data losses that the operator has accepted, one per line.
+    /// Descriptions of the rows that an import will replace, for [`Self::confirm_import`].
+    pub(crate) unconfirmed_losses: Vec<String>,
+    /// The data losses that the module has reported and the operator has accepted, one per line.
     pub(crate) named_losses: String,
 }
 
@@ -73,18 +93,27 @@ impl<'a> TableWriter<'a> {
         let mut tables = LiveTables::connect(cluster, node).await?;
         let migrations = check_sdk(tables.migrations(false).await.map(|(migrations, _)| migrations))?;
         let has_unfinished = migrations.unfinished_notes().next().is_some();
-        Ok(Self { cluster, args, tables, has_unfinished, refuses_losses: true, named_losses: String::new() })
+        Ok(Self {
+            cluster,
+            args,
+            tables,
+            has_unfinished,
+            refuses_losses: true,
+            unconfirmed_losses: Vec::new(),
+            named_losses: String::new(),
+        })
     }
 
     /// Executes `call`, and retries it after confirming data loss or timing a long request. Returns the module's
     /// response and its log index.
     pub(crate) async fn execute(&mut self, mut call: Call, effort: Effort) -> anyhow::Result<(Value, u64)> {
-        let mut is_rehearsed = matches!(effort, Effort::Unknown | Effort::Conclusion) && self.args.max_pause.is_some();
+        let mut is_rehearsed = effort.is_indivisible() && self.args.max_pause.is_some();
         loop {
             call.refuse_losses(self.refuses_losses);
             let executed = async {
                 if is_rehearsed {
-                    self.rehearse(call.encode()).await?;
+                    let pause = self.rehearse(Vec::new(), call.encode(), self.args.max_pause).await?;
+                    announce_pause(self.cluster.format(), pause, self.args.max_pause)?;
                 }
                 self.tables.execute(&call, is_rehearsed || effort == Effort::Conclusion).await
             };
@@ -93,12 +122,11 @@ impl<'a> TableWriter<'a> {
                 Some(Refusal::Losses(message)) if self.refuses_losses => {
                     let further = if effort == Effort::Step { " in the next step, and perhaps more later" } else { "" };
                     let losses = format!("{message}{further}");
-                    self.confirm(&losses)?;
+                    call.refuse_losses(false);
+                    self.confirm(&losses, [], &call, effort).await?;
                     (self.refuses_losses, self.named_losses) = (false, losses);
                 }
-                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed => {
-                    is_rehearsed = true;
-                }
+                Some(Refusal::OutOfFuel) if effort == Effort::Unknown && !is_rehearsed => is_rehearsed = true,
                 _ => return executed,
             }
         }
@@ -114,36 +142,79 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Prints `loss`, and fails unless the operator accepts it.
-    pub(crate) fn confirm(&self, loss: &str) -> Result<(), Unconfirmed> {
-        confirm_loss(self.cluster.format(), loss, self.args.yes, &Question::GO_ON)
+    /// Fails unless the operator accepts the unconfirmed losses of the import `call`, whose data the `staging` requests
+    /// upload. Sends no request to the cluster.
+    pub(crate) async fn confirm_import(
+        &mut self,
+        staging: impl Iterator<Item = Bytes>,
+        call: &Call,
+        effort: Effort,
+    ) -> anyhow::Result<()> {
+        let losses = mem::take(&mut self.unconfirmed_losses).join("\n");
+        if losses.is_empty() { Ok(()) } else { self.confirm(&losses, staging, call, effort).await }
     }
 
-    /// Times `request` on a local copy of the state, and prints the expected pause. Fails if it exceeds `--max-pause`.
-    async fn rehearse(&self, request: Bytes) -> anyhow::Result<()> {
+    /// Prints the `loss` that `call` causes, and fails unless the operator accepts it. Before a question, rehearses
+    /// `staging` and `call`, and fails with the rejection that would follow the answer.
+    async fn confirm(
+        &self,
+        loss: &str,
+        staging: impl IntoIterator<Item = Bytes>,
+        call: &Call,
+        effort: Effort,
+    ) -> anyhow::Result<()> {
+        if !self.args.yes {
+            let max_pause = self.args.max_pause.filter(|_| effort.is_indivisible());
+            if let Err(error) = self.rehearse(Vec::from_iter(staging), call.encode(), max_pause).await {
+                let is_too_large = matches!(error.downcast_ref(), Some(Refusal::OutOfFuel | Refusal::OutOfMemory(_)));
+                let may_succeed =
+                    is_too_large && !effort.is_indivisible() || error.is::<NotRehearsed>() && max_pause.is_none();
+                if !may_succeed {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(confirm_loss(self.cluster.format(), loss, self.args.yes, &Question::GO_ON)?)
+    }
+
+    /// Executes `staging` and then `request` on a local copy of the state, and returns how long `request` took. Fails if
+    /// the module rejects any of them, or once `request` exceeds `max_pause`.
+    async fn rehearse(
+        &self,
+        staging: Vec<Bytes>,
+        request: Bytes,
+        max_pause: Option<Duration>,
+    ) -> anyhow::Result<Duration> {
         output::print_remark(self.cluster.format(), "trying the change on this computer first");
         let (begins, has_begun) = tokio::sync::oneshot::channel();
         let run = move |mut replay: Replay<'_>| {
             let user = User::try_from(LONG_SQL_OPERATOR.to_owned())?;
             replay.machine().skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
+            let mut execute = |request: &Bytes| {
+                let result = replay.machine().try_request(&user, request).map_err(OfflineError::Query)?;
+                let answer = client_response(&result).map_err(|trap| Refusal::of_trap(&trap.to_string()));
+                Ok::<_, Failure>(answer.and_then(read_answer))
+            };
+            for chunk in staging {
+                if let Err(refusal) = execute(&chunk)? {
+                    return Ok(Err(refusal));
+                }
+            }
             let _ = begins.send(());
             let began = Instant::now();
-            let result = replay.machine().try_request(&user, &request).map_err(OfflineError::Query)?;
-            let answer = client_response(&result).map_err(|trap| Refusal::of_trap(&trap.to_string()));
-            Ok(answer.and_then(read_answer).map(|_| began.elapsed()))
+            Ok(execute(&request)?.map(|_| began.elapsed()))
         };
         let too_long = async {
-            tokio::time::sleep(has_begun.await.ok().and(self.args.max_pause)?).await;
+            tokio::time::sleep(has_begun.await.ok().and(max_pause)?).await;
             Some(())
         };
-        let state = StateArgs::default();
+        let state = StateArgs::for_rehearsal();
         let rehearsed = tokio::select! {
             rehearsed = state.rebuild(self.cluster, run) => rehearsed,
             Some(()) = too_long => bail!("the service would pause for more than --max-pause"),
         };
-        let (pause, _) =
-            rehearsed.map_err(|failure| anyhow!("can't try it on this computer: {}", failure.message()))?;
-        announce_pause(self.cluster.format(), pause?, self.args.max_pause)
+        let (pause, _) = rehearsed.map_err(|failure| NotRehearsed(failure.message()))?;
+        Ok(pause?)
     }
 }
 
@@ -165,6 +236,8 @@ pub(crate) fn new_id() -> String {
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
+
     use super::*;
 
     #[test]

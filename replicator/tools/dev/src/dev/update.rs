@@ -1,27 +1,25 @@
 //! Checks a new version of the module, compares it with the running one, and activates it.
 
-use std::time::Duration;
+use std::{process::Stdio, time::Duration};
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use replicator_cli::{
     Failure,
-    confirmation::{Question, confirm_loss},
     failure::error_json,
     module::{
         activate::activate_module,
         nodes::{Nodes, word},
-        trial::{self, Finding},
+        trial::{self, Comparison, Finding},
         upload,
     },
-    output::{self, Format},
+    output,
 };
 use replicator_client::Client;
 use replicator_cluster::Cluster;
 use replicator_proto::replicator::v1 as pb;
-use serde_json::Value;
 
-use super::{DevArgs, build::Build, finish, replicator_command, steps::Steps};
+use super::{DevArgs, PROGRAM_MISSING, build::Build, replicator_command, steps::Steps};
 use crate::demo::{Settings, print_line, step};
 
 /// Timeout for an upload or an activation. Generous, because the nodes share one host and the state may be large.
@@ -65,39 +63,31 @@ pub(super) async fn update(
     };
     let uploaded = uploaded?;
     upload::judge(&uploaded)?;
-    if may_lose_data {
-        let confirm = move || confirm_loss(Format::Table, "the new version may lose data", yes, &Question::ACTIVATE);
-        if let Err(error) = tokio::task::spawn_blocking(confirm).await? {
-            bail!("{error}.\n  The version before goes on, with all its data");
-        }
-    }
     let activated = async {
         if may_lose_data {
-            return activate_and_save(cluster, &uploaded.sha256).await;
+            return run_activate_command(cluster, &uploaded.sha256, yes).await.map(|()| Duration::MAX);
         }
         let done = activate_module(&nodes(), &uploaded.sha256, &nodes().active().await?).await?;
-        Ok((done.log_index, Duration::from_micros(done.paused_us)))
+        Ok(Duration::from_micros(done.paused_us))
     };
-    let (log_index, pause) = match steps.time("activating", activated).await {
-        Ok(done) => done,
+    let pause = match steps.time("activating", activated).await {
+        Ok(pause) => pause,
         // The activation may have succeeded with its response lost, so ask the cluster which version is active.
-        Err(error) => match nodes().list().await?.into_iter().find(|module| module.active) {
-            Some(active) if active.sha256 == uploaded.sha256 => {
-                (active.since_log_indexes.last().copied().unwrap_or_default(), Duration::MAX)
-            }
-            _ => bail!(
-                "{}.\n  The version before goes on. To begin with an empty state, start `replicator dev` again, without the old data",
-                error_json(&error)["message"].as_str().unwrap_or_default()
-            ),
-        },
+        Err(_) if nodes().active().await? == uploaded.sha256 => Duration::MAX,
+        Err(error) => bail!(
+            "{}.\n  The version before goes on. To begin with an empty state, start `replicator dev` again, without the old data",
+            error_json(&error)["message"].as_str().unwrap_or_default()
+        ),
     };
     // Wait for all live nodes to apply the activation, because a lagging node would reject calls of new methods.
     for index in 0..cluster.len() {
         if cluster.status(index).await.is_ok() {
             let _ =
-                cluster.wait_status(index, "has activated it", |status| status.applied_log_index >= log_index).await;
+                cluster.wait_status(index, "has activated it", |status| status.module_sha256 == uploaded.sha256).await;
         }
     }
+    let active = nodes().list().await?.into_iter().find(|module| module.active);
+    let log_index = active.and_then(|active| active.since_log_indexes.last().copied()).unwrap_or_default();
     let [app, version] = ["app", "version"].map(|key| word(&uploaded.description, key).unwrap_or_default());
     step(&format!("{app} {version} runs from log index {log_index} on, after {steps}"));
     let index = COMPARED_NODE;
@@ -128,57 +118,44 @@ async fn compare(client: &Client, cluster: &Cluster, build: &Build) -> bool {
 }
 
 /// Prints the notable lines of a comparison, or its error. Returns true if activation may lose data.
-fn report_comparison(compared: anyhow::Result<String>) -> bool {
+fn report_comparison(compared: anyhow::Result<Comparison>) -> bool {
     match compared {
-        Ok(text) => {
-            let (lines, loses_data) = select_lines(&text);
-            lines.into_iter().for_each(print_line);
-            loses_data
+        Ok(Comparison { text, has_loss }) => {
+            select_lines(&text).into_iter().for_each(print_line);
+            has_loss
         }
         // Even a module that rejects the state may lose data: the comparison starts from an earlier state, and the
         // module may accept the current state.
         Err(error) => {
             print_line(format_args!("{error:#}"));
-            print_line("the versions couldn't be compared, so an activation may lose data");
+            print_line("the versions couldn't be compared");
             true
         }
     }
 }
 
-/// Selects the lines of a `module diff` report that are worth printing. Also returns true if the report predicts data
-/// loss.
-fn select_lines(text: &str) -> (Vec<&str>, bool) {
+/// Selects the lines of a `module diff` report that are worth printing.
+fn select_lines(text: &str) -> Vec<&str> {
     let from = |label: &'static str| text.lines().skip_while(move |line| !line.starts_with(label));
-    let loses_data = from("data:").next().is_some_and(|line| line.ends_with("lose:"));
     let mut lines: Vec<&str> = from("fuel:").take(1).collect();
     lines.extend(from("runs:").take_while(|line| !line.starts_with("results:")));
     if from("results:").next().is_some_and(|line| !line.ends_with("is the same")) {
         lines.extend(from("results:"));
-    } else if loses_data {
-        lines.extend(from("data:").take_while(|line| !line.starts_with("swap:")));
     }
-    (lines, loses_data)
+    lines
 }
 
-/// Activates an uploaded module. If a rehearsal finds data loss, saves the previous state in the cluster's `saved`
-/// directory. Returns the activation's log index, and how long it paused the state machine.
-async fn activate_and_save(cluster: &Cluster, hash: &[u8]) -> anyhow::Result<(u64, Duration)> {
+/// Runs `module activate` for an uploaded module. That command names the losses, asks on this process's terminal unless
+/// `yes` is set, and saves the previous state in the cluster's `saved` directory.
+async fn run_activate_command(cluster: &Cluster, hash: &[u8], yes: bool) -> anyhow::Result<()> {
     let (hash, timeout) = (output::hex(hash), STEP_TIMEOUT.as_secs().to_string());
     let mut command = replicator_command()?;
-    command.args(["module", "activate", &hash, "--yes", "--timeout", &timeout, "-o", "json"]);
+    command.args(["module", "activate", &hash, "--strand-runs", "--timeout", &timeout]).args(yes.then_some("--yes"));
     command.arg("--endpoints").arg(cluster.replica_endpoints().join(","));
     command.arg("--save-dir").arg(cluster.dir().join("saved"));
-    let output = finish(command).await?;
-    let Ok(done) = serde_json::from_slice::<Value>(&output.stdout) else {
-        let last = output.stderr.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
-        let failure: Value = serde_json::from_slice(last).unwrap_or_default();
-        return Err(anyhow!("{}", failure["error"]["message"].as_str().unwrap_or("the activation has failed")));
-    };
-    if let Some(file) = done["saved_state"].as_str() {
-        print_line(format_args!("the state from before is in {file}; `replicator dev --from` begins with it"));
-    }
-    let number = |name: &str| done[name].as_u64().unwrap_or_default();
-    Ok((number("log_index"), Duration::from_micros(number("paused_us"))))
+    let status = command.stdout(Stdio::null()).status().await.context(PROGRAM_MISSING)?;
+    ensure!(status.success(), "the new version isn't activated");
+    Ok(())
 }
 
 /// Checks a module like `module check`, and prints the problems.
@@ -208,23 +185,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn losses_are_shown_although_all_answers_are_the_same() {
-        let text =
-            |data| format!("new: b\nfuel: 7\nresults: all is the same\nstate: equal\ndata: {data}\nswap: 1 ms\n");
-        assert_eq!(select_lines(&text("all is kept")), (vec!["fuel: 7"], false));
-        let expected = vec!["fuel: 7", "data: it would lose:", "  note: 1"];
-        assert_eq!(select_lines(&text("it would lose:\n  note: 1")), (expected, true));
-    }
-
-    #[test]
     fn failed_comparison_counts_as_possible_data_loss() {
         assert!(report_comparison(Err(anyhow!("the log can't be read"))));
-        assert!(!report_comparison(Ok("data: an activation would keep all of it\n".to_owned())));
+        assert!(!report_comparison(Ok(Comparison { text: String::new(), has_loss: false })));
     }
 
     #[test]
     fn stranded_runs_are_shown_although_all_answers_are_the_same() {
-        let text = "new: b\nruns: 1 doesn't fit:\n  run a\nresults: all is the same\nstate: equal\n";
-        assert_eq!(select_lines(text), (vec!["runs: 1 doesn't fit:", "  run a"], false));
+        let text = "new: b\nfuel: 7\nruns: 1 doesn't fit:\n  run a\nresults: all is the same\nstate: equal\n";
+        assert_eq!(select_lines(text), ["fuel: 7", "runs: 1 doesn't fit:", "  run a"]);
     }
 }
