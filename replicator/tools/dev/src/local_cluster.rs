@@ -102,12 +102,13 @@ pub async fn found_running(cluster: &Cluster, module: &Bytes, config: Bytes, lim
         }
     }
     for index in 0..cluster.len() {
-        // Stored data may bring lasting faults, such as a failing timer, or requests that are held since a restore.
         if is_new {
-            cluster.wait_healthy(index).await?
+            cluster.wait_healthy(index).await?;
         } else {
-            cluster.wait_serves(index).await?
-        };
+            // Stored data may bring lasting faults, such as a failing timer, or requests that are held since a restore.
+            // Only readiness proves that the node has applied its whole log, and so reports the active module.
+            cluster.wait_status(index, "is ready", |status| status.unready().is_empty()).await?;
+        }
     }
     Ok(())
 }
