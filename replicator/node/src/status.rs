@@ -158,7 +158,7 @@ impl Node {
     /// Explains why this node can't serve new requests. `None` if it can.
     fn refusal(&self) -> Option<String> {
         let taken = self.requests.running_replica().and_then(|_| self.identity.replica.check_primary());
-        taken.err().map(|error| error.to_string()).or_else(|| self.why_waiting())
+        taken.err().map(|error| error.to_string()).or_else(|| Some(self.why_waiting()?.why))
     }
 
     #[must_use]

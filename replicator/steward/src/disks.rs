@@ -24,8 +24,8 @@ impl Steward {
         }
         let is_last_resort = self.is_unavoidable(request) && !self.hangs(member.disk);
         if self.is_stalled(member.disk) && !is_last_resort {
-            let why = format!("the disk of {} hangs, or takes seconds for each write: check it", member.node);
-            return Err(Obstacle::lasting(why));
+            let why = format!("the disk of {} hangs, or takes seconds for each write", member.node);
+            return Err(Obstacle::lasting(why).with_advice(": check it"));
         }
         Ok(())
     }
@@ -87,5 +87,5 @@ impl Steward {
 }
 
 fn explain_full(member: &Member) -> Obstacle {
-    Obstacle::lasting(format!("the disk of {} is full: free some space there", member.node))
+    Obstacle::lasting(format!("the disk of {} is full", member.node)).with_advice(": free some space there")
 }

@@ -117,7 +117,8 @@ impl Steward {
     pub(crate) fn check_keeps_up(&self, member: &Member, request: &Request) -> Result<(), Obstacle> {
         let (Member { node, disk, .. }, leadership) = (member, self.leadership());
         if *disk != self.own && !leadership.in_contact.contains(disk) {
-            return Err(Obstacle::lasting(format!("{node} doesn't answer. Start {node} first, or fix the network")));
+            let advice = format!(". Start {node} first, or fix the network");
+            return Err(Obstacle::lasting(format!("{node} doesn't answer")).with_advice(&advice));
         }
         self.check_report(member, request)?;
         let stored = leadership.stored.get(disk).copied().unwrap_or_default();
@@ -130,7 +131,9 @@ impl Steward {
         };
         Err(match self.is_recent(*disk, |progress| progress.stored_at) {
             true => Obstacle::passing(format!("{behind}, and is catching up")),
-            false => Obstacle::lasting(format!("{behind}, and stores no more: check its disk and link")),
+            false => {
+                Obstacle::lasting(format!("{behind}, and stores no more")).with_advice(": check its disk and link")
+            }
         })
     }
 
@@ -158,9 +161,8 @@ impl Steward {
             }
             if among.len() - missed.len() < *count {
                 let (names, obstacles): (Vec<_>, Vec<_>) = missed.into_iter().unzip();
-                let Obstacle { why, is_passing } = Obstacle::join(obstacles);
-                let why = if lack.is_empty() { why } else { format!("{lack} {}; {why}", names.join(", ")) };
-                return Err(Hold::Blocked(Obstacle { why, is_passing }));
+                let prefix = if lack.is_empty() { String::new() } else { format!("{lack} {}; ", names.join(", ")) };
+                return Err(Hold::Blocked(Obstacle::join(obstacles).with_prefix(&prefix)));
             }
             is_confirmed &= with_canary >= *count;
         }

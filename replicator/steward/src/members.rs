@@ -77,7 +77,7 @@ impl Steward {
             if let Some(Member { node, disk, .. }) = awaited {
                 let why = format!("the chain would have no second copy: wait until {node} is back in the chain");
                 let is_passing = self.is_recent(*disk, |progress| progress.applied_at);
-                return Err(Hold::Blocked(Obstacle { why, is_passing }));
+                return Err(Hold::Blocked(Obstacle::new(why, is_passing)));
             }
         }
         let transfer = self.plan_departure(disk, request)?;
@@ -208,8 +208,8 @@ impl Steward {
                 "Give the new node another name; or, to replace that one, stop that process, or wait a few seconds if it has ended"
             }
         };
-        let why = format!("{} runs on disk {alive} and has just answered. {remedy}", join.node);
-        Err(Hold::Blocked(Obstacle::lasting(why)))
+        let why = format!("{} runs on disk {alive} and has just answered", join.node);
+        Err(Hold::Blocked(Obstacle::lasting(why).with_advice(&format!(". {remedy}"))))
     }
 
     /// Returns the members named `node`, other than the replica `disk`.

@@ -112,10 +112,8 @@ impl Steward {
         if serves || self.replica_reports().all(|(_, other)| !other.serves()) {
             return Ok(());
         }
-        Err(Obstacle {
-            why: format!("the state machine of {} can't answer clients yet, and another one's can", member.node),
-            is_passing: self.is_recent(member.disk, |progress| progress.applied_at),
-        })
+        let why = format!("the state machine of {} can't answer clients yet, and another one's can", member.node);
+        Err(Obstacle::new(why, self.is_recent(member.disk, |progress| progress.applied_at)))
     }
 
     /// Returns the transfer to `member` once it has persisted the canary. Chain mode needs no canary, because every
@@ -144,8 +142,7 @@ impl Steward {
                 Ok(()) => return Ok(member),
             });
         }
-        let Obstacle { why, is_passing } = Obstacle::join(obstacles);
-        Err(Hold::Blocked(Obstacle { why: format!("no other node can be the primary now: {why}"), is_passing }))
+        Err(Hold::Blocked(Obstacle::join(obstacles).with_prefix("no other node can be the primary now: ")))
     }
 
     /// Returns the leadership transfer, if any, that must precede the departure of the member `disk`. Fails if `disk`
@@ -177,8 +174,10 @@ impl Steward {
         able.sort_by_key(|voter| Reverse((has_canary(voter), reached(voter))));
         let mut steps = able.into_iter().map(|voter| Effect::Resign(voter.disk));
         let untried = steps.find(|step| !request.completed.contains(step) && !request.failed.contains(step));
-        let why = "no other node takes over as the coordinator: check the network between them";
-        untried.map(Some).ok_or_else(|| Hold::Blocked(Obstacle::lasting(why)))
+        let why = "no other node takes over as the coordinator";
+        untried
+            .map(Some)
+            .ok_or_else(|| Hold::Blocked(Obstacle::lasting(why).with_advice(": check the network between them")))
     }
 
     /// Plans a graceful shutdown: transfers leadership if this node is the primary, and leaves the chain.

@@ -177,8 +177,11 @@ impl Steward {
         if now < self.deadline(&request) || outlasts {
             return self.requests.push(request);
         }
-        let Obstacle { why, is_passing } = obstacle;
-        self.answer(&request, if is_passing { ChangeResult::Waiting(why) } else { ChangeResult::Refused(why) });
+        let Obstacle { why, why_with_advice, is_passing } = obstacle;
+        self.answer(
+            &request,
+            if is_passing { ChangeResult::Waiting(why) } else { ChangeResult::Refused(why_with_advice) },
+        );
     }
 
     fn may_retry(&self, request: &Request, failed_at: Duration) -> bool {
@@ -280,7 +283,7 @@ impl Steward {
             }
         }
         if self.now() >= self.deadline(request)
-            && let Err(Hold::Blocked(Obstacle { why, .. })) = self.check_majority_answers()
+            && let Err(Hold::Blocked(Obstacle { why_with_advice: why, .. })) = self.check_majority_answers()
             && let Some(number) = self.running.as_mut().and_then(|running| running.request.number.take())
         {
             self.effects.push(Effect::Answer(number, ChangeResult::Unknown(format!("it has begun, but {why}"))));

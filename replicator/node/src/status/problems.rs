@@ -25,6 +25,14 @@ const MEMORY_REFUSALS: u32 = 3;
 /// No warning about the memory for a module swap is given while the module uses less than this.
 const SWAP_WARNING_BYTES_MIN: u64 = 16 << 20;
 
+/// What a state machine is waiting for before it can apply more entries.
+pub(super) struct Wait {
+    /// The reason alone, which readiness reports. Every node that joins waits like this for a moment.
+    pub(super) why: String,
+    /// What the operator can do if the wait lasts. May be empty.
+    advice: &'static str,
+}
+
 impl Node {
     /// Lists this node's faults, causes before effects. `trouble` describes its problem with the replication group, or
     /// is empty.
@@ -105,7 +113,7 @@ impl Node {
         let why_waiting = self.why_waiting();
         let lacks_primary = self.lacks_primary(status, running);
         let trouble = match why_waiting {
-            Some(why) => why,
+            Some(Wait { why, advice }) => joined([&why, advice]),
             None if lacks_primary => replica.why_no_primary(),
             None => String::new(),
         };
@@ -125,7 +133,7 @@ impl Node {
 
     /// Explains which module or image the state machine is waiting for before it can apply more entries. `None` if it
     /// isn't blocked.
-    pub(super) fn why_waiting(&self) -> Option<String> {
+    pub(super) fn why_waiting(&self) -> Option<Wait> {
         let applied = self.requests.applied();
         let (awaited_module, index) = {
             let applied = applied.borrow();
@@ -134,13 +142,14 @@ impl Node {
         if let Some(module) = awaited_module {
             let why = self.modules.module_cache.why_missing(module);
             let why = if why.is_empty() { why } else { format!(" ({why})") };
-            return Some(format!(
-                "it stands still until it has the module {module}, which its log activates and no peer has given it yet{why}; `replicator module upload` \
-                 gives it one"
-            ));
+            let why = format!(
+                "it stands still until it has the module {module}, which its log activates and no peer has given it yet{why}"
+            );
+            return Some(Wait { why, advice: "`replicator module upload` gives it one" });
         }
         let why = self.images.why_image_missing(index)?;
-        Some(format!("it needs the whole state from a peer, and can't have it yet: {why}; it goes on asking"))
+        let why = format!("it needs the whole state from a peer, and can't have it yet: {why}; it goes on asking");
+        Some(Wait { why, advice: "" })
     }
 
     /// Returns true if no primary is known or confirmed, this primary has lost contact with its quorum, or the chain

@@ -163,11 +163,12 @@ impl Steward {
         if silent.is_empty() || 2 * silent.len() < self.voters().count() {
             return Ok(());
         }
-        Err(Hold::Blocked(Obstacle::lasting(format!(
-            "no majority of the nodes that vote answers without {names}, and each change needs one. Start {names}, or fix the network. Only if too \
-             many nodes are lost for ever: `replicator recover`",
-            names = silent.join(", ")
-        ))))
+        let names = silent.join(", ");
+        let why = format!("no majority of the nodes that vote answers without {names}, and each change needs one");
+        let advice = format!(
+            ". Start {names}, or fix the network. Only if too many nodes are lost for ever: `replicator recover`"
+        );
+        Err(Hold::Blocked(Obstacle::lasting(why).with_advice(&advice)))
     }
 
     /// Succeeds if this node is the Raft leader and a quorum responds. Redirects if another reachable node leads, and

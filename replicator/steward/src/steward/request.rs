@@ -125,19 +125,41 @@ pub(crate) fn refused(why: impl Into<String>) -> Hold {
 /// The reason why a [`Request`] is blocked.
 #[derive(Debug, Clone)]
 pub(crate) struct Obstacle {
+    /// The reason alone, for [`ChangeResult::Waiting`]. A healthy member can seem silent or stalled for a moment, so
+    /// advice would mislead while a change still waits.
     pub(crate) why: String,
+    /// The reason with the advice for the operator, if any, for a change that fails.
+    pub(crate) why_with_advice: String,
     /// True if the obstacle is transient, like the lag of a member that is catching up. On timeout, the response is
     /// then [`ChangeResult::Waiting`] instead of [`ChangeResult::Refused`].
     pub(crate) is_passing: bool,
 }
 
 impl Obstacle {
+    pub(crate) fn new(why: impl Into<String>, is_passing: bool) -> Self {
+        let why = why.into();
+        Self { why_with_advice: why.clone(), why, is_passing }
+    }
+
     pub(crate) fn passing(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_passing: true }
+        Self::new(why, true)
     }
 
     pub(crate) fn lasting(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_passing: false }
+        Self::new(why, false)
+    }
+
+    /// Adds `advice`, which begins with the punctuation that separates it from the reason, as in `": check it"`.
+    pub(crate) fn with_advice(self, advice: &str) -> Self {
+        Self { why_with_advice: self.why_with_advice + advice, ..self }
+    }
+
+    pub(crate) fn with_prefix(self, prefix: &str) -> Self {
+        Self {
+            why: format!("{prefix}{}", self.why),
+            why_with_advice: format!("{prefix}{}", self.why_with_advice),
+            ..self
+        }
     }
 
     pub(crate) fn another_change() -> Self {
@@ -147,6 +169,7 @@ impl Obstacle {
     /// Combines obstacles of which only one may need to clear, so the result is transient if any of them is.
     pub(crate) fn join(obstacles: Vec<Self>) -> Self {
         let is_passing = obstacles.iter().any(|obstacle| obstacle.is_passing);
-        Self { why: obstacles.into_iter().map(|obstacle| obstacle.why).collect::<Vec<_>>().join("; "), is_passing }
+        let (reasons, advised): (Vec<_>, Vec<_>) = obstacles.into_iter().map(|it| (it.why, it.why_with_advice)).unzip();
+        Self { why: reasons.join("; "), why_with_advice: advised.join("; "), is_passing }
     }
 }

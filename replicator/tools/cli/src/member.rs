@@ -143,13 +143,12 @@ async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusRespon
 
 /// Adds a node, and waits until it is ready, so that the member that it replaces can be removed safely.
 async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<pb::Member> {
-    let (submitter, began) = (ChangeSubmitter::new(cluster, *timeout)?.without_reasons(), Instant::now());
+    let (submitter, began) = (ChangeSubmitter::new(cluster, *timeout)?, Instant::now());
     let client = &submitter.client;
     let new = newcomer(client, address).await?;
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
-    // The obstacle of the moment may come with advice for a lasting fault, so only the error at the timeout has it.
-    let (mut obstacle, mut printed, mut print_at) = (String::new(), "", began + PROGRESS_PERIOD);
+    let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
     loop {
         let nodes = find_nodes(client, None).await;
         let (_, status) = participants(&nodes)?[0];
@@ -175,17 +174,17 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
+            // The node's faults come with advice, which its reason for not being ready lacks.
+            let faults = newcomer(client, address).await.map(|new| new.faults).unwrap_or_default();
             let why = if obstacle.is_empty() { obstacle } else { format!(" ({obstacle})") };
-            bail!("{name} was added, but has not {how} within {secs} s{why}; `replicator status` shows its progress");
+            let faults: String = faults.iter().map(|fault| format!("\n{name}: {fault}")).collect();
+            bail!(
+                "{name} was added, but has not {how} within {secs} s{why}; `replicator status` shows its progress{faults}"
+            );
         }
-        let stage = match known {
-            None => "is joining",
-            Some(known) if known.voter || known.never_votes => "has joined, and isn't ready to serve clients yet",
-            Some(_) => "is copying the state and the log",
-        };
-        if Instant::now() >= print_at && stage != printed {
-            output::print_remark(cluster.format(), &format!("waiting: {name} {stage}"));
-            (printed, print_at) = (stage, Instant::now() + PROGRESS_PERIOD);
+        if Instant::now() >= print_at && obstacle != printed {
+            output::print_remark(cluster.format(), &format!("waiting: {obstacle}"));
+            (printed, print_at) = (obstacle.clone(), Instant::now() + PROGRESS_PERIOD);
         }
         tokio::time::sleep(POLL).await;
     }

@@ -63,23 +63,11 @@ pub(super) struct ChangeSubmitter {
     pub(super) client: Client,
     format: Format,
     until: Instant,
-    /// Whether the `waiting:` line says why a change is pending.
-    prints_reason: bool,
 }
 
 impl ChangeSubmitter {
     pub(super) fn new(cluster: &ClusterArgs, timeout: Duration) -> anyhow::Result<Self> {
-        Ok(Self {
-            client: cluster.client()?,
-            format: cluster.format(),
-            until: Instant::now() + timeout,
-            prints_reason: true,
-        })
-    }
-
-    /// Leaves the reason of a pending change, which may advise a repair, to the error at the deadline.
-    pub(super) fn without_reasons(self) -> Self {
-        Self { prints_reason: false, ..self }
+        Ok(Self { client: cluster.client()?, format: cluster.format(), until: Instant::now() + timeout })
     }
 
     /// Tries `call` on each node in turn until the result is final or the deadline passes. `call` also gets all
@@ -112,12 +100,7 @@ impl ChangeSubmitter {
                     Err(AttemptError::WrongNode(status)) => error = status.into(),
                     Err(AttemptError::Waiting(status)) => {
                         if Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
-                            let reason = if self.prints_reason {
-                                status.message()
-                            } else {
-                                "the cluster isn't ready for the change yet"
-                            };
-                            output::print_remark(self.format, &format!("waiting: {reason}"));
+                            output::print_remark(self.format, &format!("waiting: {}", status.message()));
                         }
                         error = status.into();
                         break;
