@@ -206,7 +206,9 @@ impl Restore {
         let (plan, limits) = match begun {
             PendingOperation::Recovery(_) => return other("a recovery", "carry that on with `replicator recover`"),
             PendingOperation::Restore(_) | PendingOperation::RestoreWithLimits(..) => {
-                return other("a restore by an earlier release", "restore into an empty directory");
+                // Its log may lack the hold of fetches. It has nothing that the snapshot doesn't have.
+                let instead = "no node has run on this directory, so delete it, and repeat this command";
+                return other("a restore by an earlier release", instead);
             }
             PendingOperation::RestoreHoldingFetches(plan, limits) => (plan, limits),
         };

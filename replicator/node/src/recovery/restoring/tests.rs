@@ -194,6 +194,23 @@ fn restore_interrupted_after_any_step_is_resumed_with_its_plan() {
 }
 
 #[test]
+fn restore_begun_without_a_hold_starts_no_node_and_says_how_to_begin_again() {
+    let (temp, saved) = saved();
+    let (dir, mode) = (temp.path().join("n1"), Mode::Majority);
+    let (file, asked) = (Restore::open(&saved).unwrap(), RestoreChoices::of(&config(&dir, mode), &[]));
+    let begin = |disk| {
+        let plan = RestorePlan::make(&file.saved, &file.lineages, asked, Vec::new(), disk, &Environment::real());
+        codec::encode(&PendingOperation::Restore(Box::new(plan)))
+    };
+    drop(NodeDir::open_for_restore(&dir, "n1", begin).unwrap());
+    let refused = restore(&saved, &dir, mode, &Step::ALL).unwrap_err().to_string();
+    assert!(refused.contains("delete it, and repeat this command"), "{refused}");
+    assert!(matches!(NodeDir::open(&dir, "n1"), Err(StorageError::Recovering { .. })));
+    fs::remove_dir_all(&dir).unwrap();
+    check_restored(&dir, mode, &restore(&saved, &dir, mode, &Step::ALL).unwrap());
+}
+
+#[test]
 fn restore_accepts_only_limits_that_the_saved_state_respects() {
     let (temp, saved) = saved();
     let open = |limits| Restore::open(&saved).unwrap().with_limits(limits);
