@@ -173,7 +173,7 @@ impl ClusterArgs {
     /// Returns a client, and the status of all known nodes.
     async fn survey(&self) -> replicator_client::Result<(Client, Vec<NodeSurvey>)> {
         let client = self.client()?;
-        let nodes = status::survey(&client, &client.endpoints()).await;
+        let nodes = status::try_survey(&client).await?;
         Ok((client, nodes))
     }
 
@@ -181,7 +181,7 @@ impl ClusterArgs {
     /// too.
     async fn find_nodes(&self, named: Option<&str>) -> replicator_client::Result<(Client, Vec<NodeSurvey>)> {
         let client = self.client()?;
-        let nodes = status::find_nodes(&client, named).await;
+        let nodes = status::find_nodes(&client, named).await?;
         Ok((client, nodes))
     }
 

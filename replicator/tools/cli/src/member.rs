@@ -150,7 +150,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let member = new_member(new, address);
     let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
     loop {
-        let nodes = find_nodes(client, None).await;
+        let nodes = find_nodes(client, None).await?;
         let (_, status) = participants(&nodes)?[0];
         if !cluster_id.is_empty() && cluster_id != status.cluster_id {
             let theirs = output::hex(&cluster_id);

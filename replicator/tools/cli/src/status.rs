@@ -32,7 +32,7 @@ pub(super) use self::{
     placement::placement_lines,
     primaries::describe_two_primaries,
     problems::{advice_json, problem_lines},
-    survey::{Surveyor, longest_round_trip},
+    survey::{Surveyor, longest_round_trip, try_survey},
     work::{describe_swap, work_lines},
 };
 use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::short, output, watch};
@@ -94,7 +94,8 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
     if args.wait.is_some() {
         wait_ready(&client, args.timeout).await?;
     }
-    let nodes = Surveyor::default().survey(&client, &client.endpoints()).await;
+    let mut surveyor = Surveyor::default();
+    let nodes = surveyor.survey(&client, &client.endpoints()).await;
     if args.connections {
         return connections::run(&client, &args.cluster, &nodes).await;
     }
@@ -128,6 +129,7 @@ pub async fn run(args: StatusArgs) -> Result<(), Failure> {
         Some(ReplicaComparison::Differ(what)) => Err(Failure::Damage(anyhow!("the replicas differ: {what}"))),
         Some(ReplicaComparison::Unknown(why)) => Err(anyhow!("the replicas could not be compared: {why}").into()),
         _ if silent == nodes.len() => {
+            surveyor.check_admitted(&nodes)?;
             Err(anyhow!("none of the endpoints responds; is the cluster running, and are these client addresses?")
                 .into())
         }

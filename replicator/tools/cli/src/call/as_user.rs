@@ -19,7 +19,7 @@ pub(super) async fn execute(
     window: usize,
     printer: &mut Printer,
 ) -> Result<(), Failure> {
-    let nodes = find_nodes(client, None).await;
+    let nodes = find_nodes(client, None).await?;
     let admin = client.admin(choose(&nodes, None)?).await?;
     let send = async |line: u64, request: Bytes| {
         let mut message = Request::new(pb::ExecuteAsRequest { user: user.to_string(), request });

@@ -207,7 +207,7 @@ async fn address(client: &Client, node: String) -> Result<String, Failure> {
     if node.contains(':') {
         return Ok(node);
     }
-    let known = find_nodes(client, None).await;
+    let known = find_nodes(client, None).await?;
     let found = known.iter().find_map(|one| match &one.status {
         Ok(status) if status.node_id == node => Some(one.endpoint.clone()),
         Ok(status) => status.members.iter().find(|m| m.node_id == node).map(|m| m.client_address.clone()),
@@ -230,7 +230,7 @@ enum QueryTarget {
 impl QueryTarget {
     /// Connects to the node named `node`, or else to any replica, to send queries as `user`.
     async fn as_user(client: &Client, node: Option<&str>, user: User) -> Result<Self, Failure> {
-        let nodes = find_nodes(client, node).await;
+        let nodes = find_nodes(client, node).await?;
         let address = choose(&nodes, node)?.to_owned();
         Ok(Self::AsUser { admin: client.admin(&address).await?, address, user, deadline: client.deadline() })
     }

@@ -80,7 +80,7 @@ impl ChangeSubmitter {
         // Reuse connections, because retries on one connection share a single record in `log changes`.
         let (mut has_waited, mut connections) = (false, HashMap::<String, Admin>::new());
         loop {
-            let nodes = find_nodes(&self.client, None).await;
+            let nodes = find_nodes(&self.client, None).await?;
             let mut nodes = participants(&nodes)?;
             let statuses: Vec<_> = nodes.iter().map(|(_, status)| *status).collect();
             nodes.sort_by_key(|(_, status)| (!serves(status), Some(status.node_id.as_str()) == last));

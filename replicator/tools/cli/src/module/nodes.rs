@@ -99,9 +99,9 @@ impl Nodes {
     }
 
     /// Returns the addresses of the replicas that answer, in the order in which to try them.
-    async fn replicas(&self) -> Vec<String> {
-        let nodes = find_nodes(&self.client, None).await;
-        answers(&nodes).filter(|(_, status)| !status.witness).map(|(endpoint, _)| endpoint.to_owned()).collect()
+    async fn replicas(&self) -> replicator_client::Result<Vec<String>> {
+        let nodes = find_nodes(&self.client, None).await?;
+        Ok(answers(&nodes).filter(|(_, status)| !status.witness).map(|(endpoint, _)| endpoint.to_owned()).collect())
     }
 
     /// Warns if the replica that handled the last RPC may have stale state.
@@ -127,7 +127,7 @@ impl Nodes {
         loop {
             let (endpoints, mut open) = match self.replace_last_replica(None) {
                 Some(LastReplica { endpoint, admin, at }) if at.elapsed() < REUSE_MAX => (vec![endpoint], admin),
-                _ => (self.replicas().await, None),
+                _ => (self.replicas().await?, None),
             };
             for endpoint in endpoints {
                 let admin = match (is_upload, open.take()) {

@@ -90,7 +90,7 @@ impl LiveTables {
         if let Some(admin) = &self.admin {
             return Ok(admin.clone());
         }
-        let nodes = find_nodes(&self.client, self.node.as_deref()).await;
+        let nodes = find_nodes(&self.client, self.node.as_deref()).await?;
         let endpoint = choose(&nodes, self.node.as_deref())?;
         let admin = match self.has_low_bandwidth {
             true => self.client.admin_for_uploads(endpoint).await?,

@@ -7,23 +7,25 @@
 
 use std::cmp::Reverse;
 
-use replicator_client::Client;
+use replicator_client::{Client, Error};
 use replicator_proto::replicator::v1::{NodeState, StatusResponse};
 
 use super::{NodeSurvey, Surveyor, answers, not_ready};
 use crate::output::{self, Format};
 
 /// Returns the nodes in order of preference. Once a ready primary and the `named` node, if any, have responded, the
-/// other nodes get only a short grace period.
-pub(crate) async fn find_nodes(client: &Client, named: Option<&str>) -> Vec<NodeSurvey> {
+/// other nodes get only a short grace period. Fails as [`Surveyor::check_admitted`].
+pub(crate) async fn find_nodes(client: &Client, named: Option<&str>) -> Result<Vec<NodeSurvey>, Error> {
     let given = client.endpoints();
     let is_enough = |nodes: &[NodeSurvey]| {
         answers(nodes).any(|(_, status)| status.state() == NodeState::Primary && not_ready(status).is_none())
             && named.is_none_or(|name| answers(nodes).any(|(_, status)| status.node_id == name))
     };
-    let mut nodes = Surveyor::patient().survey_until(client, &given, is_enough).await;
+    let mut surveyor = Surveyor::patient();
+    let mut nodes = surveyor.survey_until(client, &given, is_enough).await;
+    surveyor.check_admitted(&nodes)?;
     sort_by_preference(&mut nodes, &given);
-    nodes
+    Ok(nodes)
 }
 
 fn sort_by_preference(nodes: &mut [NodeSurvey], given: &[String]) {

@@ -9,11 +9,11 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use replicator_client::Client;
+use replicator_client::{Client, Error};
 use replicator_proto::replicator::v1::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 
-use super::{NodeSurvey, answers, not_ready};
+use super::{NodeSurvey, answers, is_final, not_ready};
 use crate::failure;
 
 /// Upper bound on the round trips for a TLS connection and one status RPC.
@@ -31,12 +31,23 @@ const GRACE_MIN: Duration = Duration::from_millis(250);
 /// Requests the status of `endpoints`, and of the other members that they list. Each node gets the client's whole
 /// deadline, except for a non-voting replica that its peers can't reach either.
 pub async fn survey(client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
+    survey_by(&mut Surveyor::patient(), client, endpoints).await
+}
+
+/// Like [`survey`] of the client's endpoints, but fails as [`Surveyor::check_admitted`].
+pub(crate) async fn try_survey(client: &Client) -> Result<Vec<NodeSurvey>, Error> {
+    let mut surveyor = Surveyor::patient();
+    let nodes = survey_by(&mut surveyor, client, &client.endpoints()).await;
+    surveyor.check_admitted(&nodes).map(|()| nodes)
+}
+
+async fn survey_by(surveyor: &mut Surveyor, client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
     let is_enough = |nodes: &[NodeSurvey]| {
         let is_open = |address: &String| nodes.iter().all(|node| node.endpoint != *address);
         let mut open = endpoints.iter().cloned().chain(find_missing_members(nodes)).filter(is_open);
         open.all(|address| is_lost_replica(&address, nodes))
     };
-    Surveyor::patient().survey_until(client, endpoints, is_enough).await
+    surveyor.survey_until(client, endpoints, is_enough).await
 }
 
 /// Whether `address` belongs to a non-voting replica that some ready node can't reach.
@@ -53,6 +64,8 @@ pub(crate) struct Surveyor {
     base_timeout: Option<Duration>,
     /// The duration of each endpoint's last successful status RPC.
     took: HashMap<String, Duration>,
+    /// An error of the last survey that no retry can change, such as for a wrong secret or certificate.
+    rejection: Option<Error>,
 }
 
 impl Default for Surveyor {
@@ -63,17 +76,23 @@ impl Default for Surveyor {
 
 impl Surveyor {
     pub(crate) fn new(base_timeout: Duration) -> Self {
-        Self { base_timeout: Some(base_timeout), took: HashMap::new() }
+        Self { base_timeout: Some(base_timeout), took: HashMap::new(), rejection: None }
     }
 
     /// Creates a surveyor whose only timeout is the client's deadline.
     pub(super) fn patient() -> Self {
-        Self { base_timeout: None, took: HashMap::new() }
+        Self { base_timeout: None, took: HashMap::new(), rejection: None }
     }
 
     /// Requests the status of `endpoints`, and of the other members that they list.
     pub(crate) async fn survey(&mut self, client: &Client, endpoints: &[String]) -> Vec<NodeSurvey> {
         self.survey_until(client, endpoints, |_| false).await
+    }
+
+    /// Fails if none of `nodes`, the result of the last survey, has answered, and a node has rejected the caller. The
+    /// cluster then isn't down, and waiting for it wouldn't help.
+    pub(super) fn check_admitted(&mut self, nodes: &[NodeSurvey]) -> Result<(), Error> {
+        self.rejection.take().filter(|_| answers(nodes).next().is_none()).map_or(Ok(()), Err)
     }
 
     /// Like [`Self::survey`], but once `is_enough` is true for the results so far, the other nodes get only a grace
@@ -88,13 +107,14 @@ impl Surveyor {
         // The start time of each status RPC in flight, by address.
         let mut awaited = BTreeMap::<String, Instant>::new();
         let (began, mut grace_end) = (Instant::now(), None);
+        self.rejection = None;
         loop {
             for address in endpoints.iter().cloned().chain(find_missing_members(&nodes)) {
                 // After a restore, members that haven't joined yet have no client address.
                 let is_new = !address.is_empty() && nodes.iter().all(|node| node.endpoint != address);
                 if is_new && !awaited.contains_key(&address) {
                     awaited.insert(address.clone(), Instant::now());
-                    calls.push(ask_node(client, address));
+                    calls.push(async move { (client.status(&address, false).await, address) });
                 }
             }
             let needless = find_redundant_addresses(&nodes, endpoints);
@@ -111,7 +131,13 @@ impl Surveyor {
                 Some(end) => timeout_at(end, calls.next()).await.ok().flatten(),
                 None => calls.next().await,
             };
-            let Some(node) = next else { break };
+            let Some((status, endpoint)) = next else { break };
+            if let Err(error) = &status
+                && is_final(error)
+            {
+                self.rejection = Some(error.clone());
+            }
+            let node = NodeSurvey { endpoint, status: status.map_err(|error| failure::join_messages(&error.into())) };
             let asked_at = awaited.remove(&node.endpoint).expect("each address is asked once");
             if node.status.is_ok() {
                 self.took.insert(node.endpoint.clone(), asked_at.elapsed());
@@ -142,11 +168,6 @@ impl Surveyor {
         let round_trip = answers(nodes).map(|(_, status)| longest_round_trip(status)).chain(unknown).max();
         ROUND_TRIPS * round_trip.unwrap_or_default() + self.took.values().copied().max().unwrap_or_default()
     }
-}
-
-async fn ask_node(client: &Client, endpoint: String) -> NodeSurvey {
-    let status = client.status(&endpoint, false).await.map_err(|error| failure::join_messages(&error.into()));
-    NodeSurvey { endpoint, status }
 }
 
 /// Returns the client addresses of the members that haven't answered.
