@@ -25,9 +25,9 @@ fn every_command_with_yes_has_a_test_without_a_terminal() -> Result<()> {
     let reference = fs::read_to_string(source().join("docs/reference/commands.md"))?;
     let sections = reference.split("\n#").filter(|section| section.contains("`--yes` |"));
     let commands: BTreeSet<_> = sections.filter_map(|text| text.lines().next()?.split("replicator ").nth(1)).collect();
-    // The tests of `dev`, `recover` and `upgrade` are in typescript.rs, recover.rs and swap.rs.
+    // The tests of `dev`, `recover`, `upgrade` and the restores are in typescript.rs, recover.rs, swap.rs and lineages.rs.
     let tested = ["dev", "import", "module activate", "module rollback", "recover", "sql", "upgrade"];
-    ensure!(commands == tested.into(), "{commands:?}");
+    ensure!(commands == tested.into_iter().chain(["backup restore", "snapshot restore"]).collect(), "{commands:?}");
     Ok(())
 }
 

@@ -2,12 +2,15 @@
 
 use std::{
     io::{self, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
+use anyhow::anyhow;
 use clap::Args;
 use replicator_environment::Environment;
+use replicator_machine::Machine;
 use replicator_node::{FolderSummary, Recovered, Recovery};
+use replicator_offline::{AccountReset, History as _, OfflineError, Replay};
 use replicator_replication::Member;
 use replicator_storage::restrict_umask;
 use serde_json::{Value, json};
@@ -15,7 +18,9 @@ use serde_json::{Value, json};
 use super::{
     Failure, Output,
     confirmation::{Question, Unconfirmed, confirm_loss},
+    export::in_background,
     output::{self, Format},
+    stopped,
 };
 
 #[derive(Debug, Args)]
@@ -46,24 +51,27 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     let format = args.output.output;
     let recovery = Recovery::open(&args.data_dir, &Environment::real())?;
     let account = recovery.account().cloned();
-    match &account {
-        None => output::print_remark(
-            format,
-            "continuing an unfinished recovery of this data directory, which was confirmed before",
-        ),
+    let (recovery, ended_logins) = match &account {
+        None => {
+            let remark = "continuing an unfinished recovery of this data directory, which was confirmed before";
+            output::print_remark(format, remark);
+            (recovery, None)
+        }
         Some(account) => {
             if format == Format::Table {
                 print(account)?;
             } else {
                 backup_advice(account).for_each(|advice| output::print_remark(format, &advice));
             }
-            confirm_lost_members(account, &args).inspect_err(|_| {
+            drop(recovery); // Unlocks the data directory for the replay.
+            let (recovery, ended_logins) = plan_and_confirm(account, &args).await.inspect_err(|_| {
                 if format == Format::Json {
                     let _ = output::print_json(&json!({ "account": summary_json(account), "recovered": null }));
                 }
             })?;
+            (recovery, Some(ended_logins))
         }
-    }
+    };
     let recovered = recovery.carry_out()?;
     let json = json!({
         "account": account.as_ref().map(summary_json),
@@ -72,6 +80,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "disk_id": recovered.disk.to_string(),
             "lineage": recovered.lineage.to_string(),
             "least_chain": recovered.least_chain,
+            "ended_logins": ended_logins,
             "rejoin": recovered.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
         },
     });
@@ -92,13 +101,56 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "\n{node} is the only voter of lineage {lineage} now, with replica id {disk}. Next:\n{}{learners}\
              - clients with an older session, event cursor or log index get LINEAGE_MISMATCH: they open a new session and read the state again. \
              Only by reading can they find out whether a request without a response was executed",
-            next(&recovered, joining)
+            next(&recovered, joining, ended_logins.unwrap_or_default())
         )
     })
 }
 
-/// Checks that `--dead` names exactly the other members, and asks for confirmation.
-fn confirm_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(), Failure> {
+/// Plans the recovery of the data directory that `account` describes, and asks for confirmation. Also returns the number
+/// of logins to the service's accounts that the recovery ends.
+async fn plan_and_confirm(account: &FolderSummary, args: &RecoverArgs) -> Result<(Recovery, u64), Failure> {
+    check_lost_members(account, args)?;
+    let path = args.data_dir.clone();
+    let reset = in_background(move || {
+        let unknown =
+            |error: anyhow::Error| AccountReset { failure: Some(error.to_string()), ..AccountReset::default() };
+        Ok(replay_for_account_reset(&path).unwrap_or_else(unknown))
+    });
+    let AccountReset { requests, logins, failure } = reset.await?;
+    let recovery = Recovery::open_with_requests(&args.data_dir, &requests, &Environment::real())?;
+    if recovery.account().is_none_or(|now| now.last != account.last) {
+        return Err(
+            anyhow!("another process has written to the data directory meanwhile; run the command again").into()
+        );
+    }
+    confirm_recovery(account, failure.as_deref(), args)?;
+    Ok((recovery, logins))
+}
+
+/// Plans the reset of the service's accounts, on the state after the last entry in the data directory `path`.
+fn replay_for_account_reset(path: &Path) -> anyhow::Result<AccountReset> {
+    let folder = stopped::open(path)?;
+    let last = folder.last().ok_or(OfflineError::Empty)?.index;
+    let mut replay = Replay::begin(&folder, last, folder.modules())?;
+    replay.run_to(last, &mut |_| {})?;
+    Ok(plan_account_reset(replay.machine()))
+}
+
+/// Plans the reset of the service's accounts, for a new lineage that takes over the state of `machine`.
+pub(super) fn plan_account_reset(machine: &mut Machine) -> AccountReset {
+    AccountReset::plan(machine, u64::from_le_bytes(Environment::real().random()))
+}
+
+/// Describes the consequences of an [`AccountReset::failure`].
+pub(super) fn describe_failed_reset(failure: &str) -> String {
+    format!(
+        "if the module has accounts, old logins may stay valid, and numbers of users may be given twice: {}",
+        output::escape(failure)
+    )
+}
+
+/// Checks that `--dead` names exactly the other members.
+fn check_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(), Failure> {
     let (strangers, missing) = account.unattested(&args.dead);
     if !strangers.is_empty() {
         let why = format!(
@@ -114,12 +166,17 @@ fn confirm_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(
             missing.join(", ")
         )));
     }
+    Ok(())
+}
+
+fn confirm_recovery(account: &FolderSummary, failed_reset: Option<&str>, args: &RecoverArgs) -> Result<(), Failure> {
     let cluster = account.cluster.map(|cluster| cluster.to_string());
     let answers: Vec<&str> = [Some(account.node.as_str()), cluster.as_deref()].into_iter().flatten().collect();
     let prompt = "To go on, type the node's name or the cluster's id:";
     let question = Question { prompt, answers: &answers, ignores_case: false };
     let loss = "a recovery can't be undone, and loses the writes that this data directory lacks";
-    confirm_loss(args.output.output, loss, args.yes, &question).map_err(|error| match error {
+    let loss = failed_reset.map_or_else(|| loss.to_owned(), |why| format!("{loss}\n{}", describe_failed_reset(why)));
+    confirm_loss(args.output.output, &loss, args.yes, &question).map_err(|error| match error {
         Unconfirmed::NoTerminal(_) => Failure::Usage(error.to_string()),
         _ => error.into(),
     })
@@ -173,7 +230,11 @@ fn member_words(member: &Member) -> String {
 
 /// Formats the next steps after a recovery or restore. `joining` says how to start
 /// `[the other replicas, the witnesses]`.
-pub(super) fn next(Recovered { node, others, least_chain, .. }: &Recovered, joining: [&str; 2]) -> String {
+pub(super) fn next(
+    Recovered { node, others, least_chain, .. }: &Recovered,
+    joining: [&str; 2],
+    ended_logins: u64,
+) -> String {
     let mut next = format!("- start {node} as ever\n");
     for (witnesses, how) in [false, true].into_iter().zip(joining) {
         let names: Vec<&str> =
@@ -187,6 +248,10 @@ pub(super) fn next(Recovered { node, others, least_chain, .. }: &Recovered, join
             "- the chain takes writes from {least_chain} members on: until then it only reads, unless you lower \
              `replicator limits --least-length`\n"
         );
+    }
+    if ended_logins > 0 {
+        next +=
+            &format!("- the service's users log in again: all logins to its accounts have ended ({ended_logins})\n");
     }
     next + "- the module's requests to other servers are held, as they may have been sent before: `replicator fetches` lists, ends \
             and releases them\n"

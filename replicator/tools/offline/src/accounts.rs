@@ -22,10 +22,7 @@ pub(crate) struct Accounts {
 }
 
 /// Whether the active module is a service with accounts of its own.
-///
-/// # Errors
-/// If the machine can't run queries.
-pub fn has_accounts(machine: &mut Machine) -> Result<bool, OfflineError> {
+pub(crate) fn has_accounts(machine: &mut Machine) -> Result<bool, OfflineError> {
     Ok(machine.wants_users() && query_ok(machine, &User::of_login(&[0; 32]), ACCOUNT_QUERY)?.is_some())
 }
 

@@ -41,7 +41,7 @@ mod tally;
 mod workflows;
 
 pub use account_reset::AccountReset;
-pub use accounts::{ACCOUNT_QUERY, has_accounts};
+pub use accounts::ACCOUNT_QUERY;
 pub use answer::client_response;
 pub use calls::{CallFilter, CallKind, LoggedCall, list_calls};
 pub use downloaded_history::DownloadedHistory;

@@ -7,8 +7,8 @@
 //! The state, retained pushes, log time, digest and log position are **kept**: the log continues after the image. The
 //! cluster id, lineage and disk id are **new**, so that no node, session or cursor of the old cluster is accepted by
 //! the new cluster. The first entry after the image is a `Recover` command, which closes all sessions. Entries for the
-//! operator's limits and for the hold of fetches follow. The node starts as the only voter. Its configured peers are
-//! non-voting members until they join with new disk ids.
+//! operator's limits, for the hold of fetches and for the caller's requests to the module follow. The node starts as the
+//! only voter. Its configured peers are non-voting members until they join with new disk ids.
 
 mod plan;
 #[cfg(test)]
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use replicator_environment::Environment;
 use replicator_machine::{Command, Entry, ImageError, Machine, ModuleSource, Outcome, Rules, limits::Limit};
 use replicator_storage::{NodeDir, SavedSnapshot, SavedSnapshotHead, StorageError};
-use replicator_types::{Lineage, ModuleHash, Position, Seed, codec};
+use replicator_types::{Lineage, ModuleHash, Position, Seed, User, codec};
 
 pub(super) use self::plan::RestorePlan;
 use self::plan::{RestoreChoices, Step};
@@ -75,6 +75,7 @@ pub struct Restore {
     lineages: Vec<Lineage>,
     /// Overrides of the snapshot's limits for the new cluster.
     limits: Vec<(Limit, u64)>,
+    requests: Vec<(User, Bytes)>,
 }
 
 impl Restore {
@@ -115,7 +116,7 @@ impl Restore {
             )));
         }
         let lineages = machine.lineages().to_vec();
-        Ok((Self { saved, modules, lineages, limits: Vec::new() }, machine))
+        Ok((Self { saved, modules, lineages, limits: Vec::new(), requests: Vec::new() }, machine))
     }
 
     /// Checks that a new restore could create this node, so that callers can fail before a slow snapshot download.
@@ -154,6 +155,13 @@ impl Restore {
         }
     }
 
+    /// Makes the new cluster begin with `requests` to the module, each with its caller. An interrupted restore keeps its
+    /// own requests.
+    #[must_use]
+    pub fn with_requests(self, requests: Vec<(User, Bytes)>) -> Self {
+        Self { requests, ..self }
+    }
+
     #[must_use]
     pub const fn head(&self) -> &SavedSnapshotHead {
         self.saved.head()
@@ -188,9 +196,7 @@ impl Restore {
         check(config, witnesses)?;
         let path = &config.data_dir;
         let begin = |disk| {
-            let commands = commands(&self.limits);
-            let plan =
-                Box::new(RestorePlan::make(&self.saved, &self.lineages, asked.clone(), commands, disk, environment));
+            let plan = Box::new(RestorePlan::make(self, asked.clone(), disk, environment));
             codec::encode(&PendingOperation::RestoreHoldingFetches(plan, self.limits.clone()))
         };
         let dir = NodeDir::open_for_restore(path, config.name.as_str(), begin)?;

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use replicator_environment::Environment;
-use replicator_machine::Command;
 use replicator_replication::{Member, Placement, majority::offline};
 use replicator_storage::{
     ImageInfo, ImageManifest, ImageStore, ImageStoreOptions, NodeDir, NodeKind, SavedSnapshot, StorageError,
@@ -10,7 +9,10 @@ use replicator_storage::{
 use replicator_types::{ClusterId, DiskId, Epoch, Incarnation, Lineage};
 use serde::{Deserialize, Serialize};
 
-use super::super::plan::{self as recovery, LineageStart, Plan};
+use super::{
+    super::plan::{self as recovery, LineageStart, Plan},
+    Restore, commands,
+};
 use crate::{config::NodeConfig, folder::IMAGES};
 
 /// Chunk size for copying the image.
@@ -82,14 +84,8 @@ pub(crate) struct RestorePlan {
 }
 
 impl RestorePlan {
-    pub(super) fn make(
-        saved: &SavedSnapshot,
-        lineages: &[Lineage],
-        asked: RestoreChoices,
-        commands: Vec<Command>,
-        old_disk: DiskId,
-        environment: &Environment,
-    ) -> Self {
+    pub(super) fn make(restore: &Restore, asked: RestoreChoices, old_disk: DiskId, environment: &Environment) -> Self {
+        let Restore { saved, lineages, limits, requests, .. } = restore;
         let old = &saved.head().manifest;
         let base = old.position();
         let cluster = ClusterId(environment.random());
@@ -126,8 +122,8 @@ impl RestorePlan {
             base,
             term: Epoch(0),
             chain: chain.then_some((Epoch(0), asked.least_chain)),
-            commands,
-            requests: &[],
+            commands: commands(limits),
+            requests,
         };
         let plan = Plan::begin(beginning, environment);
         let own = Member { disk: plan.disk, ..own };

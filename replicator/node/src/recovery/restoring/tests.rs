@@ -199,7 +199,7 @@ fn restore_begun_without_a_hold_starts_no_node_and_says_how_to_begin_again() {
     let (dir, mode) = (temp.path().join("n1"), Mode::Majority);
     let (file, asked) = (Restore::open(&saved).unwrap(), RestoreChoices::of(&config(&dir, mode), &[]));
     let begin = |disk| {
-        let plan = RestorePlan::make(&file.saved, &file.lineages, asked, Vec::new(), disk, &Environment::real());
+        let plan = RestorePlan::make(&file, asked, disk, &Environment::real());
         codec::encode(&PendingOperation::Restore(Box::new(plan)))
     };
     drop(NodeDir::open_for_restore(&dir, "n1", begin).unwrap());

@@ -12,6 +12,7 @@ use replicator_node::{
     Recovered, Restore, RestoreError, clusters_of_peers,
     config::{NodeConfig, NodeFlags},
 };
+use replicator_offline::AccountReset;
 use replicator_storage::{StorageError, restrict_umask};
 use replicator_tls::Tls;
 use serde_json::json;
@@ -22,15 +23,12 @@ use super::{
 };
 use crate::{
     Failure, Output,
+    confirmation::{Question, confirm_loss},
     export::in_background,
     limits::ChangeFlags,
     output::{self, Format},
     recover,
 };
-
-const OLD_LOGINS: &str = "the service's accounts have the passwords and logins of that time again. \
-    `replicator logout account:NAME` ends the logins of one account. In a service with tables, \
-    `replicator sql --write \"delete from rsm_logins\"` ends all";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -60,6 +58,9 @@ pub(crate) struct NewNodeArgs {
     /// The names of the peers that are witnesses, which vote in a chain and hold no data
     #[arg(long = "witness", value_name = "NAME,…", value_delimiter = ',')]
     witnesses: Vec<String>,
+    /// Restore even if the logins to the service's accounts can't be ended
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     limits: ChangeFlags,
     #[command(flatten)]
@@ -98,24 +99,26 @@ impl NewNodeArgs {
     /// Creates the node's data directory from the snapshot `file`, and prints the next steps.
     pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
-        let (restore, overdue, has_accounts) = in_background(move || {
+        let (restore, overdue, reset) = in_background(move || {
             let (restore, mut machine) = Restore::open_with_machine(&file)?;
             let overdue = OverdueWork::find(&mut machine, Environment::real().clock.now_us());
-            let has_accounts = replicator_offline::has_accounts(&mut machine).unwrap_or(false);
+            let reset = recover::plan_account_reset(&mut machine);
             drop(machine);
-            Ok((restore.with_limits(limits)?, overdue, has_accounts))
+            Ok((restore.with_limits(limits)?, overdue, reset))
         })
         .await?;
         overdue.describe().iter().for_each(|work| output::print_remark(self.output.output, work));
+        let AccountReset { requests, logins, failure } = reset;
+        if let Some(failure) = failure {
+            confirm_loss(self.output.output, &recover::describe_failed_reset(&failure), self.yes, &Question::GO_ON)?;
+        }
+        let restore = restore.with_requests(requests);
         let restored =
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
         if let Some(old) = old_cluster(config).await {
             output::print_remark(self.output.output, &old);
         }
-        if has_accounts {
-            output::print_remark(self.output.output, OLD_LOGINS);
-        }
-        print(self.output.output, config, &restore, &restored, &overdue)
+        print(self.output.output, config, &restore, &restored, &overdue, logins)
     }
 }
 
@@ -125,6 +128,7 @@ fn print(
     restore: &Restore,
     restored: &Recovered,
     overdue: &OverdueWork,
+    ended_logins: u64,
 ) -> Result<(), Failure> {
     if restored.carried_on {
         output::print_remark(format, "a restore was begun here before, and had not ended: it was carried on");
@@ -141,6 +145,7 @@ fn print(
             "join": restored.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
             "carried_on": restored.carried_on,
             "holds_fetches": true,
+            "ended_logins": ended_logins,
         },
         "overdue": overdue,
     });
@@ -157,7 +162,7 @@ fn print(
              the state again",
             old.cluster,
             old.position.index,
-            recover::next(restored, joining)
+            recover::next(restored, joining, ended_logins)
         )
     })
 }
