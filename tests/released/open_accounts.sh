@@ -16,10 +16,18 @@ for snapshot in "$dir"/*.snapshot; do
   for module in stored new; do
     rm -rf "$dir/nodes"
     configure majority n1
-    "$replicator" snapshot restore "$snapshot" --config "$dir/n1.toml" &>"$dir/restore.log" </dev/null ||
+    "$replicator" snapshot restore "$snapshot" --config "$dir/n1.toml" -o json &>"$dir/restore.log" </dev/null ||
       fail "$name is refused: $(<"$dir/restore.log")"
     start "$replicator" n1
     wait_until_ready n1
+    # The restore must find and end exactly the stored logins. Their members then log in again, under the stored module.
+    logins=0
+    while read -r action first end; do
+      [ "$action" = are-logged-in ] || continue
+      members are-logged-out "$first" "$end"
+      logins=$((logins + end - first))
+    done <"$dir/$name.members"
+    grep -qE "\"ended_logins\": *$logins\b" "$dir/restore.log" || fail "$name has $logins logins: $(<"$dir/restore.log")"
     if [ $module = new ]; then
       swap=$("$replicator" module activate -o json "$dir/new.wasm" </dev/null 2>&1) || fail "$name: $swap"
       [[ $swap =~ \"losses\":\ *\[\] ]] || fail "$name: the swap lists losses: $swap"
