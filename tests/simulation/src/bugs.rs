@@ -159,10 +159,11 @@ pub(crate) fn options_for(bug: &str) -> &'static [(&'static str, &'static str)] 
 pub(crate) fn known_seed(bug: &str) -> u64 {
     match bug {
         "stored-copy" => 2,
-        "early-answer" | "early-read" | "unanswered-caller" | "leading-copy" | "repeated-activation" => 3,
+        "early-answer" | "early-read" | "unanswered-caller" | "repeated-activation" => 3,
         "old-copy" => 4,
         "unequal-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
         "lost-proposal" | "resumed-member" => 6,
+        "leading-copy" => 9,
         "stale-read" => 11,
         "lease-read" => 14,
         "replaced-leader" => 31,

@@ -135,7 +135,7 @@ fn stale_copies_stop_and_change_nothing_in_a_grown_cluster() {
         let printed = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{printed}");
         assert_counted(&printed, "copies_put_back copies_beside rejected_copies");
-        check_claims(mode, &["copies-with-learner"]);
+        check_claims(mode, &["copies-far-away", "copies-with-learner"]);
     }
 }
 

@@ -30,8 +30,13 @@ const LAST_STEPS: u64 = 3;
 const REPORT_DELAY: Duration = Duration::from_millis(6_000);
 /// How long a copy may run after it could first meet the cluster.
 const EXIT_MAX: Duration = Duration::from_secs(3);
-/// After a node has been down for this long, the cluster calls it before a lone voter's wait ends.
-const NOTICE_MAX: Duration = Duration::from_secs(3);
+/// A distant copy may run for this many round trips longer: the cluster's call, its greeting and the copy's own
+/// greeting each need a new connection.
+const EXIT_ROUND_TRIPS: u32 = 8;
+/// The round trips between a distant copy and its cluster.
+const FAR_ROUND_TRIPS_MS: [u64; 3] = [150, 400, 800];
+/// How long a restarted lone voter waits for a call before it serves clients.
+const LONE_WAIT: Duration = Duration::from_secs(5);
 /// How long the real cluster may need for a write, while a quorum runs.
 const WRITE_MAX: Duration = Duration::from_secs(15);
 /// The downtime of a node that starts only when the claim says so.
@@ -40,10 +45,7 @@ const FOREVER: Duration = Duration::from_secs(1 << 30);
 pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
     let (hosts, flush_ms) = (stage.settings.hosts(), pick([0, 0, 3, 20]));
     (0..=hosts).for_each(|host| disk::set_flush_ms(host, 0, flush_ms));
-    links::set_round_trip(None, hosts + 1, pick([0, 0, 2, 20]));
-    let writer = Writer::start(stage.settings);
-    let mut world = History { stage, writer, copies: Vec::new(), with_join: BTreeSet::new() };
-    world.settle();
+    let mut world = History::begin(stage, pick([0, 0, 2, 20]));
     world.take_copy(0);
     if one_in(2) {
         world.restart(0);
@@ -59,13 +61,25 @@ pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
     world.settle();
 }
 
+/// The copy is from before the cluster grew, so it knows nobody to ask, and the cluster's call takes long to arrive.
+pub(super) fn far_copy_of_a_lone_voter_serves_no_client(stage: &mut Stage) {
+    let mut world = History::begin(stage, 0);
+    let copy = DirectoryCopy::take(0);
+    while world.stage.members < world.stage.settings.hosts() {
+        world.grow();
+    }
+    for round_trip_ms in FAR_ROUND_TRIPS_MS {
+        world.put_back(&copy, Some(round_trip_ms));
+        world.settle();
+    }
+}
+
 /// The copy is from when the group's log had a learner, and `meta` didn't yet. So it knows nobody to ask, elects itself
 /// in a higher term than the real cluster's, and replicates to that node, which has long been a voter.
 pub(super) fn copy_that_has_elected_itself_overwrites_no_log(stage: &mut Stage) {
     let settings = stage.settings;
     disk::set_flush_ms(0, 0, 50);
-    let mut world = History { stage, writer: Writer::start(settings), copies: Vec::new(), with_join: BTreeSet::new() };
-    world.settle();
+    let mut world = History::begin(stage, 0);
     growth::ask_to_add(settings, 1, 0);
     world.stage.members = 2;
     world.writer.set_real(1, true);
@@ -80,10 +94,13 @@ pub(super) fn copy_that_has_elected_itself_overwrites_no_log(stage: &mut Stage) 
     world.stage.cluster.run_for(REPORT_DELAY);
 
     world.writer.set_real(0, false);
-    world.stage.cluster.crash(0, FOREVER, true); // After a power loss, the other node calls late.
+    world.stage.cluster.crash(0, FOREVER, true);
     copy::unplug_original(0);
     copy.install(0);
     let exit = copy::start(0, host::load_config_of_copy(0, 0, &settings));
+    let cut = LONE_WAIT + Duration::from_secs(2); // The copy elects itself meanwhile.
+    links::isolate(0, settings.hosts(), cut);
+    world.stage.cluster.run_for(cut);
     world.expect_exit(&copy, || exit.get().cloned());
     copy::kill(0);
 
@@ -94,16 +111,6 @@ pub(super) fn copy_that_has_elected_itself_overwrites_no_log(stage: &mut Stage) 
     world.settle();
 }
 
-/// When a copy has contact with the cluster, unless its links are cut.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Contact {
-    Prompt,
-    /// The cluster may not have noticed yet that the original is down.
-    Late,
-    /// Neither the copy nor the cluster knows the other's address.
-    Never,
-}
-
 /// A cluster, and the copies of its past.
 struct History<'a> {
     stage: &'a mut Stage,
@@ -111,9 +118,22 @@ struct History<'a> {
     copies: Vec<Rc<DirectoryCopy>>,
     /// The hosts that have `join` in their configuration.
     with_join: BTreeSet<usize>,
+    /// The usual round trip between all hosts.
+    round_trip_ms: u64,
+    /// The round trip to the host of a distant copy, while that is put back.
+    far_round_trip_ms: Option<u64>,
 }
 
-impl History<'_> {
+impl<'a> History<'a> {
+    /// Starts the writer, and waits for its first write.
+    fn begin(stage: &'a mut Stage, round_trip_ms: u64) -> Self {
+        links::set_round_trip(None, stage.settings.hosts() + 1, round_trip_ms);
+        let (writer, copies, with_join) = (Writer::start(stage.settings), Vec::new(), BTreeSet::new());
+        let mut history = Self { stage, writer, copies, with_join, round_trip_ms, far_round_trip_ms: None };
+        history.settle();
+        history
+    }
+
     /// Adds a node, and takes copies before and during its addition.
     fn grow(&mut self) {
         let new = self.stage.members;
@@ -140,7 +160,7 @@ impl History<'_> {
         let copy = self.copies[chosen].clone();
         let is_replica = at < self.stage.settings.replicas;
         match random(0..=9) {
-            0..=3 => self.put_back(&copy),
+            0..=3 => self.put_back(&copy, one_in(3).then(|| pick(FAR_ROUND_TRIPS_MS))),
             4..=6 => self.start_beside(&copy),
             7 if self.has_spare_voter() => self.renew_disk(at),
             8 if is_replica => {
@@ -154,9 +174,15 @@ impl History<'_> {
     }
 
     /// Reverts a node's disk to `copy`. After the copy has exited, the node gets its real disk back, or a new one.
-    fn put_back(&mut self, copy: &DirectoryCopy) {
+    /// With `far_round_trip_ms`, the node is that far from the others until then.
+    fn put_back(&mut self, copy: &DirectoryCopy, far_round_trip_ms: Option<u64>) {
         let at = copy.host;
         let starts_twice = self.wait_until_outdated(copy) && one_in(2);
+        if far_round_trip_ms.is_some() {
+            count("far_copies", 1);
+            self.set_distance(at, far_round_trip_ms);
+            self.stage.cluster.run_for(REPORT_DELAY); // The nodes adapt their timeouts.
+        }
         let other = self.draw_member();
         if other != at && self.has_spare_voter() && one_in(3) {
             self.stage.cluster.run_for(REPORT_DELAY); // The nodes that keep running know the original by then.
@@ -170,9 +196,12 @@ impl History<'_> {
         self.stage.cluster.crash(at, FOREVER, is_power_failure);
         copy::unplug_original(at);
         let (least_ms, most_ms) = pick([(100, 500), (100, 3_000), (3_000, 3_500), (3_000, 6_000)]);
-        let downtime = random_ms(least_ms..=most_ms);
-        self.stage.cluster.run_for(downtime);
-        self.run_copy(copy, at, if downtime < NOTICE_MAX { Contact::Late } else { Contact::Prompt }, starts_twice);
+        // The simulated host sends no RST after a power loss, so peers call again only after a timeout that grows with
+        // the round trip. A lone voter's wait covers that timeout only for near peers.
+        let timeout_ms = far_round_trip_ms.filter(|_| is_power_failure).map_or(0, |ms| (8 * ms).saturating_sub(1_000));
+        self.stage.cluster.run_for(Duration::from_millis(timeout_ms) + random_ms(least_ms..=most_ms));
+        self.run_copy(copy, at, true, starts_twice);
+        self.set_distance(at, None);
         if self.has_spare_voter() {
             self.expect_write("after a copy was rejected");
         }
@@ -194,23 +223,26 @@ impl History<'_> {
         count("copies_beside", 1);
         let (spare, before) = (self.stage.settings.hosts(), self.describe_cluster());
         let knows_peer = copy.meta.members.len() > 1 || self.with_join.contains(&copy.host);
-        self.run_copy(copy, spare, if knows_peer { Contact::Prompt } else { Contact::Never }, starts_twice);
+        self.run_copy(copy, spare, knows_peer, starts_twice);
         self.remove_directory(spare);
         self.expect_write("after a copy ran beside its original");
         assert_eq!(self.describe_cluster(), before, "the cluster after a copy ran beside its original");
     }
 
-    /// Runs `copy` on the host `at` until it exits, or kills it if it never has `contact` with the cluster.
-    fn run_copy(&mut self, copy: &DirectoryCopy, at: usize, contact: Contact, starts_twice: bool) {
-        let (settings, can_meet) = (self.stage.settings, contact != Contact::Never);
+    /// Runs `copy` on the host `at` until it exits. Kills it instead unless it `can_meet` the cluster, for which one of
+    /// them must know the other's address.
+    fn run_copy(&mut self, copy: &DirectoryCopy, at: usize, can_meet: bool, starts_twice: bool) {
+        let settings = self.stage.settings;
         let start = || {
             tell(format!("{copy} starts at {}", name(at)));
             copy::start(at, host::load_config_of_copy(copy.host, at, &settings))
         };
         copy.install(at);
-        let cut = (!can_meet || one_in(3)).then(|| random_ms(500..=3_000));
+        // A lone voter's wait ends within the first two thirds of a cut.
+        let wait = if copy.is_lone_voter() { LONE_WAIT * 3 / 2 } else { Duration::ZERO };
+        let cut = (!can_meet || self.far_round_trip_ms.is_none() && one_in(3)).then(|| wait + random_ms(500..=3_000));
         // A lone voter that nobody has reached yet can't know that it is a copy.
-        let mut probes = match copy.is_lone_voter() && (cut.is_some() || contact == Contact::Late) {
+        let mut probes = match copy.is_lone_voter() && cut.is_some() {
             true => Probes::lengthen_log(settings, at, self.writer.log_index() + 30),
             false => Probes::expect_no_service(settings, at),
         };
@@ -241,9 +273,10 @@ impl History<'_> {
     }
 
     fn expect_exit(&mut self, copy: &DirectoryCopy, exit: impl Fn() -> Option<String>) {
-        self.stage.cluster.wait_until(EXIT_MAX, || exit().is_some());
+        let limit = EXIT_MAX + EXIT_ROUND_TRIPS * Duration::from_millis(self.far_round_trip_ms.unwrap_or(0));
+        self.stage.cluster.wait_until(limit, || exit().is_some());
         match exit() {
-            None => fail(&format!("{copy} still runs {} s after it could meet the cluster", EXIT_MAX.as_secs())),
+            None => fail(&format!("{copy} still runs {} ms after it could meet the cluster", limit.as_millis())),
             Some(why) if why.contains("--rejoin") => count("rejected_copies", 1),
             Some(why) => fail(&format!("{copy} has exited without advice: {why}")),
         }
@@ -277,6 +310,14 @@ impl History<'_> {
         } else {
             tell(format!("{} restarts with --rejoin", name(at)));
             self.stage.cluster.rejoin(at);
+        }
+    }
+
+    /// Moves the host `at` away from the other hosts, or back to them.
+    fn set_distance(&mut self, at: usize, far_round_trip_ms: Option<u64>) {
+        if std::mem::replace(&mut self.far_round_trip_ms, far_round_trip_ms) != far_round_trip_ms {
+            let hosts = self.stage.settings.hosts() + 1;
+            links::set_round_trip(Some(at), hosts, far_round_trip_ms.unwrap_or(self.round_trip_ms));
         }
     }
 

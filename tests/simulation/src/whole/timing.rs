@@ -40,9 +40,10 @@ use crate::{
 pub(super) type Claim = fn(&mut Stage);
 
 /// The claims, by the name that `--claim` takes.
-pub(super) const CLAIMS: [(&str, Claim); 28] = [
+pub(super) const CLAIMS: [(&str, Claim); 29] = [
     ("access", access::no_decision_comes_from_an_old_state),
     ("copies", copies::stale_copy_stops_and_changes_nothing),
+    ("copies-far-away", copies::far_copy_of_a_lone_voter_serves_no_client),
     ("copies-with-learner", copies::copy_that_has_elected_itself_overwrites_no_log),
     ("dead-follower", dead_follower_causes_no_election),
     ("transfer", transfer_refuses_no_call),
