@@ -141,6 +141,10 @@ impl NodeImages {
                     return Ok(());
                 }
                 Err(TransportError::Refused(_)) if peer.others_first => postpone(&mut sources, peer),
+                Err(TransportError::Refused(why)) => reasons.push(format!(
+                    "{} refuses to take one: {why}. Check that it runs the same program as this node",
+                    peer.node
+                )),
                 Err(error) => reasons.push(format!("{} at {}: {error}", peer.node, peer.address)),
             }
         }
