@@ -114,8 +114,8 @@ impl Recovery {
         Self::open_with_requests(path, &[], environment)
     }
 
-    /// Like [`Self::open`], but the new lineage begins with `requests` to the module, each with its caller. An interrupted
-    /// plan keeps its own requests.
+    /// Like [`Self::open`], but the new lineage begins with `requests` to the module, each with its caller. An
+    /// interrupted plan keeps its own requests.
     ///
     /// # Errors
     /// As [`Self::open`].

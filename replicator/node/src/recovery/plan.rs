@@ -166,8 +166,8 @@ impl Plan {
         let entry = |command| Entry { time_us: environment.clock.now_us(), seed: Seed(environment.random()), command };
         let mut entries: Vec<Vec<u8>> = commands.map(|command| codec::encode(&entry(command))).collect();
         if !requests.is_empty() {
-            // A session's id depends on the index of the entry that opens it. In majority mode, the new entries follow an
-            // entry with the membership.
+            // A session's id depends on the index of the entry that opens it. In majority mode, the new entries follow
+            // an entry with the membership.
             let index = LogIndex(base.index.0 + 1 + u64::from(chain.is_none()) + entries.len() as u64);
             let open = entry(Command::OpenSharedSession);
             let session = session_id(lineage, Position { index, ..base }, open.seed);

@@ -1,9 +1,10 @@
 //! Plans the requests that reset a service's own accounts at the start of a *lineage*, the history after a restore or a
 //! recovery.
 //!
-//! The restored state lacks the old lineage's last entries, which may have ended logins, used one-time codes and created
-//! accounts. So the requests end all logins and codes, and skip the numbers that lost accounts may have had. They are
-//! ordinary log entries, and use only calls that released modules understand. Those modules therefore need no rebuild.
+//! The restored state lacks the old lineage's last entries, which may have ended logins, used one-time codes and
+//! created accounts. So the requests end all logins and codes, and skip the numbers that lost accounts may have had.
+//! They are ordinary log entries, and use only calls that released modules understand. Those modules therefore need no
+//! rebuild.
 
 use bytes::Bytes;
 use replicator_machine::{Machine, RequestResult};
@@ -17,12 +18,13 @@ use crate::{
     state::texts_with_prefix,
 };
 
-/// Bounds of the random gap in the users' numbers. Restores of one snapshot know nothing of each other, so only chance can
-/// keep their numbers apart: two lineages with `n` new accounts each overlap with a probability of about `2n / GAP_MAX`.
+/// Bounds of the random gap in the users' numbers. Restores of one snapshot know nothing of each other, so only chance
+/// can keep their numbers apart: two lineages with `n` new accounts each overlap with a probability of about `2n /
+/// GAP_MAX`.
 const GAP_MIN: u64 = 1_000_000_000;
 const GAP_MAX: u64 = 100_000_000_000_000;
-/// Maximum number of logins that are ended with one request each. More entries might not fit into the persisted plan of a
-/// recovery.
+/// Maximum number of logins that are ended with one request each. More entries might not fit into the persisted plan of
+/// a recovery.
 const LOGOUTS_MAX: usize = 1_000_000;
 
 const END_LOGINS: &str = "select count(*) from rsm_logins; delete from rsm_logins";
@@ -71,7 +73,8 @@ impl AccountReset {
 
     /// Logs out each browser of a service that has its accounts in a field of its state. Such users have no numbers.
     fn add_logouts(&mut self, machine: &mut Machine) -> Result<(), OfflineError> {
-        // The author chooses the field's name, so take all texts that look like a login, and let the service check them.
+        // The author chooses the field's name, so take all texts that look like a login, and let the service check
+        // them.
         let mut logins = Vec::new();
         for login in texts_with_prefix(machine, "login:")?.into_iter().filter_map(|text| User::try_from(text).ok()) {
             if query_ok(machine, &login, ACCOUNT_QUERY)? != Some(Value::Null) {

@@ -132,8 +132,8 @@ pub(super) async fn recover(global: &Global, name: Option<String>) -> Result<()>
     offer_code(global, &client, &new, "The recovery code is used up.", "after the login, ").await
 }
 
-/// Offers a person at the terminal a new recovery code for the account of `password_key`. Otherwise says how to get a code
-/// later. `ended` is a sentence about the old code, and `when` begins the advice.
+/// Offers a person at the terminal a new recovery code for the account of `password_key`. Otherwise says how to get a
+/// code later. `ended` is a sentence about the old code, and `when` begins the advice.
 async fn offer_code(
     global: &Global,
     client: &Client,
