@@ -8,6 +8,7 @@ use replicator_replication::{
 };
 use replicator_types::{DiskId, Incarnation, Lineage, LogIndex};
 
+use super::starting::lone_wait;
 use crate::{addresses::KnownPeer, folder::LOG, founding_tests};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,4 +107,21 @@ async fn silent_member_is_named_with_its_present_and_its_former_address() {
     let [unheard] = &unheard[..] else { panic!("{unheard:?}") };
     assert_eq!(unheard.why, format!("n2 doesn't answer at {present} or {former}"));
     assert!(unheard.is_down);
+}
+
+#[test]
+fn lone_voter_waits_for_seconds_only_if_another_computer_can_call() {
+    let wait_ms = |reached: &str, listening: &str| {
+        let mut config = founding_tests::config("data".as_ref());
+        config.peer_address = reached.parse().expect("an address");
+        config.peer_listen_address = listening.parse().ok();
+        lone_wait(&config).as_millis()
+    };
+    for local in ["127.0.0.1:7201", "[::1]:7201", "localhost:7201"] {
+        assert_eq!([wait_ms(local, ""), wait_ms(local, local)], [400, 400], "{local}");
+    }
+    for remote in ["10.0.0.1:7201", "0.0.0.0:7201", "n1.example:7201"] {
+        assert_eq!([wait_ms(remote, ""), wait_ms(remote, "127.0.0.1:7201")], [5_000, 5_000], "{remote}");
+    }
+    assert_eq!(wait_ms("127.0.0.1:7201", "127.0.0.1:7202"), 5_000, "a tunnel may lead anywhere");
 }

@@ -48,7 +48,7 @@ fn is_replaced<'a>(answers: impl Iterator<Item = &'a HelloAnswer> + Clone, count
 
 /// Returns how long a restarted lone voter waits for a call. Its peers are on the same computer if they call it at a
 /// loopback address, and no proxy stands between that address and the node.
-fn lone_wait(config: &NodeConfig) -> Duration {
+pub(super) fn lone_wait(config: &NodeConfig) -> Duration {
     let local = Duration::from_millis(LONE_HEARTBEATS * config.timing.heartbeat_ms);
     let is_direct = config.peer_listen_address.as_ref().is_none_or(|listening| *listening == config.peer_address);
     if is_direct && config.peer_address.is_loopback() { local } else { local.max(LONE_REMOTE_WAIT) }
@@ -212,28 +212,5 @@ impl NodeIdentity {
              --rejoin",
             self.disk, self.config.name
         ))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::founding_tests;
-
-    #[test]
-    fn lone_voter_waits_for_seconds_only_if_another_computer_can_call() {
-        let wait_ms = |reached: &str, listening: &str| {
-            let mut config = founding_tests::config("data".as_ref());
-            config.peer_address = reached.parse().expect("an address");
-            config.peer_listen_address = listening.parse().ok();
-            lone_wait(&config).as_millis()
-        };
-        for local in ["127.0.0.1:7201", "[::1]:7201", "localhost:7201"] {
-            assert_eq!([wait_ms(local, ""), wait_ms(local, local)], [400, 400], "{local}");
-        }
-        for remote in ["10.0.0.1:7201", "0.0.0.0:7201", "n1.example:7201"] {
-            assert_eq!([wait_ms(remote, ""), wait_ms(remote, "127.0.0.1:7201")], [5_000, 5_000], "{remote}");
-        }
-        assert_eq!(wait_ms("127.0.0.1:7201", "127.0.0.1:7202"), 5_000, "a tunnel may lead anywhere");
     }
 }
