@@ -88,17 +88,15 @@ fn change_that_would_be_rejected_asks_nothing() {
 }
 
 #[test]
-fn check_of_a_swap_replays_no_long_log() {
+fn check_of_a_swap_purges_no_history() {
     scenario(async |s| {
         let cluster = s.cluster(1, &module("counter")).await?;
         let check = ["module", "activate", &s.next_version(&module("counter"))?, "--dry-run"];
-        cluster.replicator(&check).await?.exits(0)?;
-        ensure!(cluster.status(0).await?.snapshot_log_index == 0, "a short log was replaced by an image");
         let load = Load::unpaced(&cluster, 0).await?;
         load.advance(10_001).await?;
-        let acknowledged = load.settle(&cluster).await?;
+        load.settle(&cluster).await?;
         cluster.replicator(&check).await?.exits(0)?;
-        ensure!(cluster.status(0).await?.snapshot_log_index >= acknowledged, "the check has replayed the log");
+        ensure!(cluster.status(0).await?.snapshot_log_index == 0, "an image lets the node purge its log");
         Ok(())
     });
 }

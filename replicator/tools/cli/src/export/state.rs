@@ -42,17 +42,9 @@ pub(crate) struct StateArgs {
     before_activation: bool,
     #[command(flatten)]
     store: ReadStoreArgs,
-    /// How far back a running cluster's history is read if no moment is given. Default: [`Reach::NewestImage`].
-    #[arg(skip)]
-    reach: Option<Reach>,
 }
 
 impl StateArgs {
-    /// Selects the current state of a running cluster, on which a change is tried before it is made.
-    pub(crate) fn for_rehearsal() -> Self {
-        Self { reach: Some(Reach::Present), ..Self::default() }
-    }
-
     /// Whether the flags select the current state of a running cluster, and not a backup or an earlier time.
     pub(crate) const fn is_live(&self) -> bool {
         self.from.is_none() && self.at.is_none() && self.index.is_none() && !self.before_activation
@@ -82,8 +74,7 @@ impl StateArgs {
             }
             Some(path) => Source::open(path, format)?,
             None => {
-                let reach =
-                    index.map(Reach::Index).or(at.map(Reach::Time)).or(self.reach).unwrap_or(Reach::NewestImage);
+                let reach = index.map(Reach::Index).or(at.map(Reach::Time)).unwrap_or(Reach::NewestImage);
                 Source::Log(Box::new(Replica::choose(cluster, self.node.as_deref()).await?.download(reach).await?))
             }
         };

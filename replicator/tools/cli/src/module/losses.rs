@@ -37,12 +37,14 @@ pub(super) struct LossCheck {
 /// Maximum number of retries of a failed state download.
 const RETRIES_MAX: usize = 2;
 
-/// Downloads a recent image and the log after it. After a failure, retries with another replica.
+/// Downloads the newest image and the log after it. After a failure, retries with another replica.
+///
+/// A fresh image would shorten the replay, but it would also make the replica purge its older history.
 async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
     let mut failed: Vec<String> = Vec::new();
     loop {
         let replica = Replica::choose_avoiding(cluster, None, &failed).await?;
-        match replica.download(Reach::Present).await {
+        match replica.download(Reach::NewestImage).await {
             Err(_) if failed.len() < RETRIES_MAX => failed.push(replica.status.node_id.clone()),
             history => return Ok((history?, replica)),
         }

@@ -25,15 +25,10 @@ use crate::{
 /// How long to wait for a lagging replica that makes no progress. Each newly applied entry resets the timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The most log entries after its newest image that a replica may have for [`Reach::Present`], without taking another.
-const REPLAYED_ENTRIES_MAX: u64 = 10_000;
 
 /// How far a downloaded history must reach back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// Like `NewestImage`, but the replica first takes an image if the replay would be long. It doesn't always take one,
-    /// because each image lets it purge older history.
-    Present,
     /// Start at the newest image, which minimises the download.
     NewestImage,
     /// Start early enough to rebuild the state after this entry.
@@ -83,11 +78,7 @@ impl Replica {
 
     /// Downloads the history from `reach` on, or from as early as the replica has it.
     pub(crate) async fn download(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
-        let pb::StatusResponse { applied_log_index, snapshot_log_index, .. } = self.status;
-        let needs_image = reach == Reach::Present && applied_log_index > snapshot_log_index + REPLAYED_ENTRIES_MAX;
-        // Without the new image, as on a full disk, the replay is merely slower.
-        let has_image = needs_image && self.take_image().await.is_ok() || snapshot_log_index > 0;
-        if has_image && reach != Reach::Farthest {
+        if self.status.snapshot_log_index > 0 && reach != Reach::Farthest {
             let history = self.download_from_image(reach).await?;
             let reaches = match reach {
                 Reach::Index(index) => history.earliest_start() <= Some(index),
@@ -95,7 +86,7 @@ impl Replica {
                     PointInTime::find(&history, time_us)?,
                     PointInTime::Within { .. } | PointInTime::TooLate { last_us: Some(_) }
                 ),
-                Reach::Present | Reach::NewestImage | Reach::Farthest => true,
+                Reach::NewestImage | Reach::Farthest => true,
             };
             if reaches {
                 return Ok(history);
@@ -108,16 +99,10 @@ impl Replica {
         }
     }
 
-    async fn take_image(&self) -> anyhow::Result<()> {
-        self.client.admin(&self.endpoint).await?.take_snapshot(pb::TakeSnapshotRequest {}).await?;
-        Ok(())
-    }
-
     async fn download_from_image(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
-        let newest = matches!(reach, Reach::Present | Reach::NewestImage);
         let request = pb::SaveSnapshotRequest {
-            newest,
-            oldest: !newest,
+            newest: reach == Reach::NewestImage,
+            oldest: reach != Reach::NewestImage,
             latest_log_index: if let Reach::Index(index) = reach { Some(index.0) } else { None },
             latest_time_us: if let Reach::Time(time_us) = reach { Some(time_us) } else { None },
         };

@@ -208,7 +208,7 @@ impl<'a> TableWriter<'a> {
             tokio::time::sleep(has_begun.await.ok().and(max_pause)?).await;
             Some(())
         };
-        let state = StateArgs::for_rehearsal();
+        let state = StateArgs::default();
         let rehearsed = tokio::select! {
             rehearsed = state.rebuild(self.cluster, run) => rehearsed,
             Some(()) = too_long => bail!("the service would pause for more than --max-pause"),
