@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -47,6 +48,8 @@ impl SavedFiles {
                     found.count += inner.count;
                     found.latest_change = found.latest_change.max(inner.latest_change);
                 }
+                // With `dev >dev.log`, each build would otherwise trigger the next.
+                Ok(metadata) if is_own_output(&metadata) => {}
                 Ok(metadata) => {
                     found.count += 1;
                     found.latest_change = found.latest_change.max(metadata.modified().ok());
@@ -56,6 +59,12 @@ impl SavedFiles {
         }
         found
     }
+}
+
+/// Whether `file` is this process's standard output or standard error.
+fn is_own_output(file: &fs::Metadata) -> bool {
+    let mut outputs = ["/dev/stdout", "/dev/stderr"].into_iter().flat_map(fs::metadata);
+    outputs.any(|output| (output.dev(), output.ino()) == (file.dev(), file.ino()))
 }
 
 /// Lists a directory, without hidden files, build output, and the directories of local clusters.
