@@ -303,7 +303,7 @@ pub(crate) fn check_least_length(least: u32, replicas: usize) -> Result<(), Conf
         return Ok(());
     }
     Err(ConfigError::Settings(format!(
-        "chain.least_length = {least}, and there are {replicas} replicas: it would never take a write"
+        "the chain's least_length is {least}, and there are {replicas} replicas: it would never take a write"
     )))
 }
 

@@ -214,7 +214,7 @@ fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
 
 /// Removes `node`. Returns `cluster` or `chain`, depending on the replication mode, for the success message.
 async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static str> {
-    let mut was_member = false;
+    let (mut was_member, mut others) = (false, Vec::new());
     let remove = async |mut admin: Admin, statuses: &[&StatusResponse]| {
         let left = if statuses[0].mode == "chain" { "chain" } else { "cluster" };
         let is_member = statuses[0].members.iter().any(|member| member.node_id == node);
@@ -222,6 +222,8 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
             return Ok(left); // An earlier attempt, whose response was lost, has removed the node.
         }
         was_member = is_member;
+        let replicas = statuses[0].members.iter().filter(|member| member.voter && !member.witness);
+        others = replicas.map(|member| member.node_id.clone()).filter(|name| name != node).collect();
         match admin.remove_node(request(pb::RemoveNodeRequest { node_id: node.to_owned() })).await {
             // The contacted node doesn't know the member, but the most up-to-date node does. Retry with fresh statuses.
             Err(status) if status.code() == Code::InvalidArgument && is_member => Err(AttemptError::WrongNode(status)),
@@ -230,7 +232,12 @@ async fn remove(node: &str, cluster: &ClusterArgs) -> anyhow::Result<&'static st
     };
     // Contact `node` itself last, because its audit record of the removal would leave the cluster with it.
     let left = ChangeSubmitter::new(cluster, CHANGE_TIMEOUT)?.ask(Some(node), remove).await;
-    left.map_err(|error| explain_refusal(error, &format!("{node} can't be removed")))
+    let left = left.map_err(|error| explain_refusal(error, &format!("{node} can't be removed")))?;
+    if let [last] = &others[..] {
+        let remark = format!("{last} is now the only voting replica, so it acknowledges writes that only its disk has");
+        output::print_remark(cluster.format(), &remark);
+    }
+    Ok(left)
 }
 
 async fn transfer(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
