@@ -12,7 +12,9 @@ services:
     image: *image
     entrypoint: [sh, -ec]
     command:
-      - replicator certificates node n1 n2 n3 --dir /data; replicator certificates operator me --dir /data
+      - |
+        replicator certificates node n1 n2 n3 --dir /data
+        replicator certificates operator me --dir /data
     volumes: [certificates:/data]
   n1:
     <<: *node
@@ -25,6 +27,7 @@ services:
       # For commands that operators run in a container.
       REPLICATOR_ENDPOINTS: n1:7101,n2:7101,n3:7101
       REPLICATOR_TLS: /certificates/me.pem
+      CHAT_TLS: /certificates/me.pem
     volumes: [n1:/data, certificates:/certificates:ro]
   n2:
     <<: *node

@@ -124,6 +124,7 @@ spec:
             - { name: REPLICATOR_JOIN, value: "replicator-0.replicator.$(REPLICATOR_NAMESPACE).svc:7201" }
             # For the stop script, and for commands that operators run in the pod.
             - { name: REPLICATOR_TLS, value: /certificates/pods.pem }
+            - { name: CHAT_TLS, value: /certificates/pods.pem }
             - name: REPLICATOR_ENDPOINTS
               value: "replicator-0.replicator.$(REPLICATOR_NAMESPACE).svc:7101,\
                 replicator-1.replicator.$(REPLICATOR_NAMESPACE).svc:7101,\

@@ -32,7 +32,7 @@ use crate::{
     lane::Queries,
     link::LinkKind,
     live::LiveQuery,
-    pool::{Connector, Pool, host_and_port},
+    pool::{Connector, Pool},
     saved::SavedSession,
     secrets,
     session::Session,
@@ -208,7 +208,7 @@ impl ClientBuilder {
     /// Shows `secret` to nodes without TLS, to be their operator.
     ///
     /// By default, the client shows the secret in the file that `REPLICATOR_SECRET_FILE` names. Without that variable,
-    /// it shows the secret in `~/.replicator-secret` if one of the endpoints is on this computer.
+    /// it shows the secret in `~/.replicator-secret` to nodes on this computer.
     #[must_use]
     pub fn secret(mut self, secret: OperatorSecret) -> Self {
         self.secret = Some(secret);
@@ -257,9 +257,9 @@ impl ClientBuilder {
     /// Returns a connector whose channels show the operator's secret, if there is one.
     fn connector_without_tls(&self) -> Connector {
         let (custom, given) = (self.connector.clone(), self.secret.clone());
-        let endpoints: Arc<[String]> = self.endpoints.iter().map(|address| host_and_port(address).to_owned()).collect();
         Arc::new(move |endpoint| {
-            let (custom, given, endpoints) = (custom.clone(), given.clone(), endpoints.clone());
+            let (custom, given) = (custom.clone(), given.clone());
+            let address = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
             Box::pin(async move {
                 let channel = match &custom {
                     Some(connect) => connect(endpoint).await?,
@@ -269,7 +269,7 @@ impl ClientBuilder {
                     Some(secret) => channel.with_secrets(&[secret]),
                     // The addresses of a simulated network mean nothing on this computer.
                     None if custom.is_some() => channel,
-                    None => channel.with_secrets(&secrets::find(&endpoints).await),
+                    None => channel.with_secrets(&secrets::find(&address).await),
                 })
             })
         })

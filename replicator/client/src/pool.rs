@@ -239,15 +239,10 @@ fn lock(nodes: &Mutex<Vec<Node>>) -> MutexGuard<'_, Vec<Node>> {
     nodes.lock().expect("no code panics while it holds the pool")
 }
 
-/// Strips the scheme, the trailing slash and the whitespace that a configured address may have.
-pub(crate) fn host_and_port(address: &str) -> &str {
-    address.trim().trim_start_matches("http://").trim_end_matches('/')
-}
-
 impl Node {
     fn new(address: &str, connect_timeout: Duration) -> Result<Self> {
         let invalid = || Error::InvalidEndpoint { endpoint: address.to_owned() };
-        let host_port = host_and_port(address);
+        let host_port = address.trim().trim_start_matches("http://").trim_end_matches('/');
         let (host, port) = host_port.rsplit_once(':').ok_or_else(invalid)?;
         if host.is_empty() || port.parse::<u16>().is_err() || host_port.contains(['/', '@', '?', '#', ' ']) {
             return Err(invalid());

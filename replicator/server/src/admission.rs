@@ -50,8 +50,8 @@ const TOKEN_WITHOUT_TLS: &str = "this node has no [tls] in its configuration, so
 
 /// The errors from a node without TLS for a method that needs the [`OperatorSecret`]. Anybody can read them, so they name
 /// no path of this node.
-const NO_SECRET: &str = "this method is for operators, and the call has no secret: run the command on a node's computer, as the \
-     node's user, or set REPLICATOR_SECRET_FILE to a copy of that user's ~/.replicator-secret";
+const NO_SECRET: &str = "this method is for operators, and the call has no secret: run the command on this node's computer, as \
+     the node's user, or set REPLICATOR_SECRET_FILE to a copy of that user's ~/.replicator-secret";
 const WRONG_SECRET: &str = "this method is for operators, and the call's secret isn't this node's: run the command as the node's \
      user. All nodes of a cluster need the same ~/.replicator-secret, which they read at their start";
 /// The errors from a node without TLS for a caller of the application who has shown nothing.
@@ -299,7 +299,7 @@ mod tests {
     use futures::future::Ready;
     use http_body::Frame;
     use replicator_environment::{ConnectionSlot, ConnectionSlots};
-    use replicator_node::config::AccessConfig;
+    use replicator_node::config::{AccessConfig, LoginConfig};
     use replicator_tls::{Role, Subject};
     use tonic::codegen::http::header::CACHE_CONTROL;
 
@@ -469,8 +469,12 @@ mod tests {
         const SECRET: &str = "0123456789abcdef0123456789abcdef";
         let private = AccessConfig { operator_secret: SECRET.parse().ok(), ..AccessConfig::default() };
         let proxied = AccessConfig { trusted_proxies: vec!["10.0.0.1".parse().unwrap()], ..private.clone() };
+        let login = LoginConfig { issuer: "https://id.example".to_owned(), ..LoginConfig::default() };
+        let public_url = "https://shop.example".to_owned().try_into().ok();
         for (access, admits_strangers) in [
             (private.clone(), true),
+            (AccessConfig { logins: vec![login], ..private.clone() }, false),
+            (AccessConfig { public_url, ..private.clone() }, false),
             (AccessConfig { is_public_set: true, ..private }, false),
             (proxied.clone(), false),
             (AccessConfig { public: true, is_public_set: true, public_calls_per_sec: 99, ..proxied }, true),

@@ -153,9 +153,12 @@ fn browsers_log_in_behind_proxies() {
     });
 }
 
+/// The settings that admit visitors without a login too.
+const PUBLIC: &str = "public = true\npublic_calls_per_sec = 1000\n";
+
 async fn cluster_with_logins(s: &Scenario, provider: &Provider) -> Result<Cluster> {
     let login = format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
-    s.cluster_by("majority", &login, &module("tally"), &[]).await
+    s.cluster_by("majority", &(PUBLIC.to_owned() + &login), &module("tally"), &[]).await
 }
 
 #[test]
@@ -337,7 +340,8 @@ fn logins_end_when_their_provider_is_removed_or_gets_stricter_rules() {
     scenario(async |s| {
         let (kept, removed, stricter) = (Provider::start().await?, Provider::start().await?, Provider::start().await?);
         let table = |provider: &Provider| format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
-        let mut cluster = s.prepare_with(1, 0, &[&kept, &removed, &stricter].map(table).concat()).await?;
+        let mut cluster =
+            s.prepare_with(1, 0, &(PUBLIC.to_owned() + &[&kept, &removed, &stricter].map(table).concat())).await?;
         cluster.start_all().await?;
         cluster.init(&module("tally"), &[]).await?;
         let mut visitors = Vec::new();

@@ -211,7 +211,7 @@ fn shop_takes_a_payment_mails_a_receipt_and_answers_slack_and_twilio() {
             ("picked_up", "github"),
         ];
         // Twilio signs the address that it calls, which this nginx doesn't pass on.
-        let settings = format!("public_url = \"https://shop.example\"\n{settings}");
+        let settings = format!("public = true\npublic_url = \"https://shop.example\"\n{settings}");
         let cluster = shop(s, &settings, &webhooks, &["--app-config", &config.display().to_string()]).await?;
         let nginx = s.address_by(Way::Nginx, &cluster, 0).await?;
         run_script("shop.mjs", &[&nginx.url, &url, SECRET]).await
@@ -225,7 +225,7 @@ fn people_of_one_domain_and_group_log_in_with_a_certified_provider() {
         let ports = free_ports(1)?;
         let (issuer, secret) = (format!("http://127.0.0.1:{}", ports[0]), s.file("client.secret", SECRET)?);
         let settings = format!(
-            "[[login]]\nissuer = {issuer:?}\naudience = \"shop\"\nsecret_file = {secret:?}\n\
+            "public = true\n[[login]]\nissuer = {issuer:?}\naudience = \"shop\"\nsecret_file = {secret:?}\n\
              scopes = \"profile groups\"\nallowed_domains = \"example.org\"\nallowed_groups = [\"staff\"]\n"
         );
         let cluster = shop(s, &settings, &[], &[]).await?;

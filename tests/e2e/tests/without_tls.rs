@@ -21,6 +21,8 @@ fn commands_without_the_secret_use_only_the_application_and_name_the_cause() {
             as_other_user("query list").await?.exits(0)?;
             s.file(".replicator-secret", "a".repeat(32))?;
         }
+        let mistyped = [("REPLICATOR_ENDPOINTS", endpoint), ("REPLICATOR_SECRET_FILE", "mistyped")];
+        run(&replicator(), ["limits"], &mistyped).await?.exits(1)?.complains_of(&["mistyped: No such file"])?;
         cluster.replicator(&["limits"]).await?.exits(0)?;
         Ok(())
     });

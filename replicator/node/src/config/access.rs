@@ -41,10 +41,11 @@ pub struct AccessConfig {
 
 impl AccessConfig {
     /// Returns true if a node without TLS admits everybody who reaches it to the application, without the limits for
-    /// anonymous callers. It does unless `public` or `trusted_proxies` says that strangers reach the node.
+    /// anonymous callers. It does unless one of the settings about strangers shows that they reach the node.
     #[must_use]
     pub fn has_only_private_callers(&self) -> bool {
-        !self.public && !self.is_public_set && self.trusted_proxies.is_empty()
+        let is_published = self.public || self.is_public_set || self.public_url.is_some();
+        !is_published && self.trusted_proxies.is_empty() && self.logins.is_empty()
     }
 
     pub(super) fn check(&self) -> Result<(), ConfigError> {

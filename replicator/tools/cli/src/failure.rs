@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use replicator_backup::BackupError;
-use replicator_client::Error;
+use replicator_client::{Error, OperatorSecret};
 use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
 use replicator_storage::StorageError;
@@ -92,6 +92,12 @@ pub fn error_json(error: &anyhow::Error) -> Value {
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<Error>());
     if let Some(advice) = cause.and_then(crate::limits::advice_for) {
         described["message"] = format!("{}; {advice}", join_messages(error)).into();
+    }
+    // The client leaves out a secret that it can't read, so the node's message can't name this cause.
+    if error.chain().filter_map(status).any(|status| status.code() == Code::Unauthenticated)
+        && let Some(Err(unread)) = OperatorSecret::named_file().map(|file| OperatorSecret::read(&file))
+    {
+        described["message"] = format!("{} names no secret: {unread}", OperatorSecret::FILE_VARIABLE).into();
     }
     let by_client = cause.and_then(Error::reason).map(|reason| reason.name().to_owned());
     let by_node =

@@ -178,6 +178,7 @@ pub(super) fn configure(folder: &Path, host: usize, settings: &Settings) -> io::
     let text = format!(
         "name = \"{}\"\ndata_dir = \"{}\"\nclient_address = \"{}\"\npeer_address = \"{}\"\nmode = \"{}\"\n\
          peers = [\n{}]\n\
+         public = true\npublic_calls_per_sec = 1000000\n\
          [chain]\nleast_length = 1\n\
          [images]\nlog_bytes = 65536\n\
          [[login]]\nissuer = \"{}\"\naudience = \"{}\"\nkeys = \"{}\"\n\
