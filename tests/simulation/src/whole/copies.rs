@@ -56,6 +56,11 @@ pub(super) fn stale_copy_stops_and_changes_nothing(stage: &mut Stage) {
         (0..random(0..=STEPS_PER_SIZE)).for_each(|_| world.step());
     }
     (0..LAST_STEPS).for_each(|_| world.step());
+    // The random steps may have left out one of the two uses of a copy, so every run ends with both.
+    world.start_beside(&world.draw_copy());
+    world.settle();
+    world.put_back(&world.draw_copy(), None);
+    world.settle();
     // A real node that a peer takes for a copy learns of it with its next report.
     world.stage.cluster.run_for(REPORT_DELAY);
     world.settle();
@@ -155,9 +160,7 @@ impl<'a> History<'a> {
         if one_in(2) {
             self.take_copy(at);
         }
-        // The first copy is the most dangerous: its node knows no peer.
-        let chosen = if one_in(4) { 0 } else { random(0..=self.copies.len() as u64 - 1) as usize };
-        let copy = self.copies[chosen].clone();
+        let copy = self.draw_copy();
         let is_replica = at < self.stage.settings.replicas;
         match random(0..=9) {
             0..=3 => self.put_back(&copy, one_in(3).then(|| pick(FAR_ROUND_TRIPS_MS))),
@@ -357,6 +360,12 @@ impl<'a> History<'a> {
     /// True if the cluster has a quorum without any single node.
     fn has_spare_voter(&self) -> bool {
         self.stage.members >= 3
+    }
+
+    fn draw_copy(&self) -> Rc<DirectoryCopy> {
+        // The first copy is the most dangerous: its node knows no peer.
+        let chosen = if one_in(4) { 0 } else { random(0..=self.copies.len() as u64 - 1) as usize };
+        self.copies[chosen].clone()
     }
 
     fn draw_member(&self) -> usize {
