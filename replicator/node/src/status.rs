@@ -120,7 +120,8 @@ impl Node {
     pub fn why_not_ready(&self) -> Option<String> {
         let running = match self.identity.replica.stage() {
             ReplicaState::Running(running) => running,
-            ReplicaState::Blank(detail) | ReplicaState::Checking(detail) => return Some(detail),
+            ReplicaState::Blank(detail) => return Some(detail),
+            ReplicaState::Checking(detail) => return self.images.why_module_missing().or(Some(detail)),
         };
         let is_witness = self.config().witness;
         let unable = match is_witness {
@@ -202,7 +203,7 @@ impl Node {
             }
             ReplicaState::Checking(detail) => {
                 status.condition = NodeCondition::Checking;
-                detail
+                self.images.why_module_missing().unwrap_or(detail)
             }
             ReplicaState::Running(running) => {
                 let view = running.strategy.view().borrow().clone();

@@ -67,6 +67,7 @@ impl NodeIdentity {
         let (began, mut silent) = (Instant::now(), BTreeSet::new());
         self.await_quorum(!is_planted("stored-copy"), began, &mut silent).await?;
         let answers = self.await_quorum(false, began, &mut silent).await?;
+        self.replica.set_stage(ReplicaState::Checking("starting".into()));
         Ok(answers.into_iter().map(|(node, answer)| (node, answer.last_log_index)).collect())
     }
 

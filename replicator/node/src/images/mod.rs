@@ -41,7 +41,7 @@ use replicator_replication::{Image, Images, ImagesError, Member};
 use replicator_storage::{
     DiskLog, ImageManifest, ImageReceiver, ImageStore, ImageStoreOptions, Log, Repair, StorageError,
 };
-use replicator_types::{LogIndex, Position, is_planted};
+use replicator_types::{LogIndex, ModuleHash, Position, is_planted};
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},
@@ -183,6 +183,8 @@ pub struct NodeImages {
     catch_up: watch::Sender<Option<ImageTransfer>>,
     /// The minimum position and the error of the last failed attempt to fetch an image.
     lacking: watch::Sender<Option<(Position, String)>>,
+    /// The module that is being fetched, because an image can't be loaded without it.
+    awaited_module: watch::Sender<Option<ModuleHash>>,
 }
 
 impl NodeImages {
@@ -220,6 +222,7 @@ impl NodeImages {
             wanted: watch::Sender::default(),
             catch_up: watch::Sender::new(None),
             lacking: watch::Sender::new(None),
+            awaited_module: watch::Sender::new(None),
         }))
     }
 
@@ -228,6 +231,17 @@ impl NodeImages {
     pub(crate) fn why_image_missing(&self, applied: Option<LogIndex>) -> Option<String> {
         let needed = self.lacking.borrow().clone();
         needed.filter(|(at_least, _)| applied < Some(at_least.index)).map(|(_, why)| why)
+    }
+
+    /// Explains which module the loading of an image waits for, if any.
+    pub(crate) fn why_module_missing(&self) -> Option<String> {
+        let hash = (*self.awaited_module.borrow())?;
+        let why = self.module_cache.why_missing(hash);
+        let why = if why.is_empty() { why } else { format!(" ({why})") };
+        Some(format!(
+            "its image needs the module {hash}, which no peer has given it yet{why}. If no peer has it, put the \
+             module's file back as modules/{hash}.wasm in the data directory"
+        ))
     }
 
     /// Returns statistics on the images that this node has taken since it started.
@@ -251,7 +265,8 @@ impl NodeImages {
         let purged = self.log.ends().purged;
         let (mut from, unread) = self.newest_here(purged).await?;
         if let Some(needed) = purged.filter(|_| from.is_none()) {
-            from = Some(self.load_from_peers(needed, unread, waiting).await?);
+            from = Some(self.load_from_peers(needed, unread, &waiting).await?);
+            waiting("starting");
         }
         self.remove_damaged(from.as_ref().map(ImageManifest::position))?;
         let Some(manifest) = from else { return Ok(()) };
@@ -297,6 +312,13 @@ impl NodeImages {
                     return Ok(manifest);
                 }
                 Err(why) if is_due => {
+                    let advice = match self.addresses.others().is_empty() {
+                        true => {
+                            ". If there is no other node, keep this data directory, and restore a backup into another"
+                        }
+                        false => "",
+                    };
+                    let why = format!("{why}{advice}");
                     tracing::warn!(%why, "no peer has sent an image yet");
                     waiting(&format!("no image is intact, and no peer has sent one yet: {why}"));
                 }
@@ -393,7 +415,11 @@ impl NodeImages {
             });
             match read.await.map_err(|ended| ImageUnusable::Refused(ended.to_string()))? {
                 Ok(Ok(machine)) => return Ok(machine),
-                Ok(Err(hash)) => self.module_cache.fetch_until_found(hash).await,
+                Ok(Err(hash)) => {
+                    self.awaited_module.send_replace(Some(hash));
+                    self.module_cache.fetch_until_found(hash).await;
+                    self.awaited_module.send_replace(None);
+                }
                 Err(ImageUnusable::TooLarge(why)) => {
                     if self.drop_machine(only_wrong).await {
                         tracing::warn!(%position, why, "freed the old state machine to load an image");

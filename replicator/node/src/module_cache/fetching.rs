@@ -28,6 +28,8 @@ pub(super) enum Fetch {
 enum FetchError {
     #[error("this node has no peers")]
     NoPeers,
+    #[error("its file is corrupt, and this node has no peers")]
+    CorruptWithoutPeers,
     /// No peer provided the module. `source` is the error from the last peer tried.
     #[error("{peer}: {source}")]
     Peer { peer: String, source: TransportError },
@@ -115,7 +117,7 @@ impl ModuleCache {
             Err(StorageError::Damaged { path, what, .. }) => Some((path, what)),
             _ => None,
         };
-        let mut why = FetchError::NoPeers;
+        let mut why = if damage.is_some() { FetchError::CorruptWithoutPeers } else { FetchError::NoPeers };
         for (peer, known) in self.addresses.others() {
             let fetched = async {
                 let channel = self.addresses.channel(known.address())?;

@@ -190,7 +190,8 @@ impl Findings {
     fn of(dir: &NodeDir, meta: &Meta) -> Result<Self, RecoveryError> {
         let nothing = |why: &str| {
             RecoveryError::Refused(format!(
-                "{} holds nothing to go on from: {why}. Recover the data directory of a node with the application's log, if there is one",
+                "{} holds nothing to go on from: {why}. Recover the data directory of a node with the application's \
+                 log, if there is one. Otherwise keep this data directory, and restore a backup into another",
                 meta.node
             ))
         };
