@@ -196,6 +196,55 @@ fn damaged_image_is_replaced_by_an_older_one_or_a_peers() {
     });
 }
 
+/// A stopped cluster of one node, whose log begins after an image.
+async fn stopped_lone_node(s: &Scenario) -> Result<Cluster> {
+    let mut cluster = s.cluster(1, &module("counter")).await?;
+    for _ in 0..2 {
+        cluster.replicator(&["call", "add x 1"]).await?.exits(0)?;
+        cluster.replicator(&["snapshot", "take", &cluster[0].name]).await?.exits(0)?;
+    }
+    wait_purged(&cluster, &[0], 0).await?;
+    cluster[0].shut_down().await?;
+    Ok(cluster)
+}
+
+#[test]
+fn lone_node_names_its_corrupt_module_and_starts_when_the_file_is_back() {
+    scenario(async |s| {
+        let mut cluster = stopped_lone_node(s).await?;
+        let file = fs::read_dir(cluster[0].data_dir.join("modules"))?.next().context("there is a module")??.path();
+        let name = file.file_name().context("it has a name")?.display().to_string();
+        flip_a_byte(&file)?;
+
+        let data_dir = cluster[0].data_dir.display().to_string();
+        let recovered = cluster.replicator(&["recover", "--data-dir", &data_dir, "--yes"]).await?.exits(0)?;
+        let recovered = recovered.complains_of(&[&name, "is corrupt", "first put an intact copy"])?;
+        ensure!(recovered.stdout.contains("end their old logins by hand"), "{}", recovered.stdout);
+
+        cluster[0].start(&[])?;
+        let names_module = |detail: &str| detail.contains(&name) && detail.contains("its file is corrupt");
+        cluster.wait_status(0, "names the module", |status| names_module(&status.detail)).await?;
+        fs::copy(module("counter"), &file)?;
+        cluster.wait_primary().await?;
+        cluster.expect_counter("x", 2).await
+    });
+}
+
+#[test]
+fn lone_node_without_an_intact_image_advises_a_restore() {
+    scenario(async |s| {
+        let mut cluster = stopped_lone_node(s).await?;
+        image_files(&cluster, 0)?.iter().try_for_each(flip_a_byte)?;
+        let data_dir = cluster[0].data_dir.display().to_string();
+        let refused = cluster.replicator(&["recover", "--data-dir", &data_dir, "--yes"]).await?;
+        refused.exits(1)?.complains_of(&["none is whole", "restore a backup"])?;
+
+        cluster[0].start(&[])?;
+        cluster.wait_status(0, "advises a restore", |status| status.detail.contains("restore a backup")).await?;
+        cluster[0].kill()
+    });
+}
+
 #[test]
 fn node_without_an_intact_image_asks_a_peer_to_take_one() {
     scenario(async |s| {

@@ -27,6 +27,7 @@ mod metrics;
 pub mod module;
 pub mod new_file;
 mod node;
+mod old_logins;
 pub mod output;
 mod perf_map;
 mod recover;

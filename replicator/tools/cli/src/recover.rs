@@ -8,9 +8,8 @@ use std::{
 use anyhow::anyhow;
 use clap::Args;
 use replicator_environment::Environment;
-use replicator_machine::Machine;
 use replicator_node::{FolderSummary, Recovered, Recovery};
-use replicator_offline::{AccountReset, History as _, OfflineError, Replay};
+use replicator_offline::{History as _, OfflineError, Replay};
 use replicator_replication::Member;
 use replicator_storage::restrict_umask;
 use serde_json::{Value, json};
@@ -19,6 +18,7 @@ use super::{
     Failure, Output,
     confirmation::{Question, Unconfirmed, confirm_loss},
     export::in_background,
+    old_logins::OldLogins,
     output::{self, Format},
     stopped,
 };
@@ -51,7 +51,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
     let format = args.output.output;
     let recovery = Recovery::open(&args.data_dir, &Environment::real())?;
     let account = recovery.account().cloned();
-    let (recovery, ended_logins) = match &account {
+    let (recovery, logins) = match &account {
         None => {
             let remark = "continuing an unfinished recovery of this data directory, which was confirmed before";
             output::print_remark(format, remark);
@@ -64,12 +64,12 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
                 backup_advice(account).for_each(|advice| output::print_remark(format, &advice));
             }
             drop(recovery); // Unlocks the data directory for the replay.
-            let (recovery, ended_logins) = plan_and_confirm(account, &args).await.inspect_err(|_| {
+            let (recovery, logins) = plan_and_confirm(account, &args).await.inspect_err(|_| {
                 if format == Format::Json {
                     let _ = output::print_json(&json!({ "account": summary_json(account), "recovered": null }));
                 }
             })?;
-            (recovery, Some(ended_logins))
+            (recovery, Some(logins))
         }
     };
     let recovered = recovery.carry_out()?;
@@ -80,7 +80,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "disk_id": recovered.disk.to_string(),
             "lineage": recovered.lineage.to_string(),
             "least_chain": recovered.least_chain,
-            "ended_logins": ended_logins,
+            "ended_logins": logins.as_ref().map(|logins| logins.reset.logins),
             "rejoin": recovered.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
         },
     });
@@ -90,6 +90,7 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "with `replicator node --rejoin`, one after the other, on new or old computers",
             "with `replicator witness --rejoin`",
         ];
+        let logins = logins.as_ref().map_or_else(|| Some(OldLogins::next_step_without_plan()), OldLogins::next_step);
         let learners = match recovered.others.is_empty() {
             true => "",
             false => {
@@ -101,52 +102,34 @@ pub(super) async fn run(args: RecoverArgs) -> Result<(), Failure> {
             "\n{node} is the only voter of lineage {lineage} now, with replica id {disk}. Next:\n{}{learners}\
              - clients with an older session, event cursor or log index get LINEAGE_MISMATCH: they open a new session and read the state again. \
              Only by reading can they find out whether a request without a response was executed",
-            next(&recovered, joining, ended_logins.unwrap_or_default())
+            next(&recovered, joining, logins)
         )
     })
 }
 
-/// Plans the recovery of the data directory that `account` describes, and asks for confirmation. Also returns the number
-/// of logins to the service's accounts that the recovery ends.
-async fn plan_and_confirm(account: &FolderSummary, args: &RecoverArgs) -> Result<(Recovery, u64), Failure> {
+/// Plans the recovery of the data directory that `account` describes, and asks for confirmation. Also returns
+/// what the recovery does about old logins.
+async fn plan_and_confirm(account: &FolderSummary, args: &RecoverArgs) -> Result<(Recovery, OldLogins), Failure> {
     check_lost_members(account, args)?;
     let path = args.data_dir.clone();
-    let reset = in_background(move || {
-        let unknown =
-            |error: anyhow::Error| AccountReset { failure: Some(error.to_string()), ..AccountReset::default() };
-        Ok(replay_for_account_reset(&path).unwrap_or_else(unknown))
-    });
-    let AccountReset { requests, logins, failure } = reset.await?;
-    let recovery = Recovery::open_with_requests(&args.data_dir, &requests, &Environment::real())?;
+    let logins = in_background(move || Ok(replay_for_old_logins(&path).unwrap_or_else(OldLogins::unplanned))).await?;
+    let recovery = Recovery::open_with_requests(&args.data_dir, &logins.reset.requests, &Environment::real())?;
     if recovery.account().is_none_or(|now| now.last != account.last) {
         return Err(
             anyhow!("another process has written to the data directory meanwhile; run the command again").into()
         );
     }
-    confirm_recovery(account, failure.as_deref(), args)?;
+    confirm_recovery(account, logins.describe_failure(), args)?;
     Ok((recovery, logins))
 }
 
 /// Plans the reset of the service's accounts, on the state after the last entry in the data directory `path`.
-fn replay_for_account_reset(path: &Path) -> anyhow::Result<AccountReset> {
+fn replay_for_old_logins(path: &Path) -> anyhow::Result<OldLogins> {
     let folder = stopped::open(path)?;
     let last = folder.last().ok_or(OfflineError::Empty)?.index;
     let mut replay = Replay::begin(&folder, last, folder.modules())?;
     replay.run_to(last, &mut |_| {})?;
-    Ok(plan_account_reset(replay.machine()))
-}
-
-/// Plans the reset of the service's accounts, for a new lineage that takes over the state of `machine`.
-pub(super) fn plan_account_reset(machine: &mut Machine) -> AccountReset {
-    AccountReset::plan(machine, u64::from_le_bytes(Environment::real().random()))
-}
-
-/// Describes the consequences of an [`AccountReset::failure`].
-pub(super) fn describe_failed_reset(failure: &str) -> String {
-    format!(
-        "if the module has accounts, old logins may stay valid, and numbers of users may be given twice: {}",
-        output::escape(failure)
-    )
+    Ok(OldLogins::plan(replay.machine()))
 }
 
 /// Checks that `--dead` names exactly the other members.
@@ -169,13 +152,13 @@ fn check_lost_members(account: &FolderSummary, args: &RecoverArgs) -> Result<(),
     Ok(())
 }
 
-fn confirm_recovery(account: &FolderSummary, failed_reset: Option<&str>, args: &RecoverArgs) -> Result<(), Failure> {
+fn confirm_recovery(account: &FolderSummary, failed_reset: Option<String>, args: &RecoverArgs) -> Result<(), Failure> {
     let cluster = account.cluster.map(|cluster| cluster.to_string());
     let answers: Vec<&str> = [Some(account.node.as_str()), cluster.as_deref()].into_iter().flatten().collect();
     let prompt = "To go on, type the node's name or the cluster's id:";
     let question = Question { prompt, answers: &answers, ignores_case: false };
     let loss = "a recovery can't be undone, and loses the writes that this data directory lacks";
-    let loss = failed_reset.map_or_else(|| loss.to_owned(), |why| format!("{loss}\n{}", describe_failed_reset(why)));
+    let loss = failed_reset.map_or_else(|| loss.to_owned(), |why| format!("{loss}\n{why}"));
     confirm_loss(args.output.output, &loss, args.yes, &question).map_err(|error| match error {
         Unconfirmed::NoTerminal(_) => Failure::Usage(error.to_string()),
         _ => error.into(),
@@ -229,11 +212,11 @@ fn member_words(member: &Member) -> String {
 }
 
 /// Formats the next steps after a recovery or restore. `joining` says how to start
-/// `[the other replicas, the witnesses]`.
+/// `[the other replicas, the witnesses]`. `logins` is from [`OldLogins::next_step`].
 pub(super) fn next(
     Recovered { node, others, least_chain, .. }: &Recovered,
     joining: [&str; 2],
-    ended_logins: u64,
+    logins: Option<String>,
 ) -> String {
     let mut next = format!("- start {node} as ever\n");
     for (witnesses, how) in [false, true].into_iter().zip(joining) {
@@ -249,9 +232,8 @@ pub(super) fn next(
              `replicator limits --least-length`\n"
         );
     }
-    if ended_logins > 0 {
-        next +=
-            &format!("- the service's users log in again: all logins to its accounts have ended ({ended_logins})\n");
+    if let Some(step) = logins {
+        next += &format!("- {step}\n");
     }
     next + "- the module's requests to other servers are held, as they may have been sent before: `replicator fetches` lists, ends \
             and releases them\n"

@@ -1,5 +1,7 @@
 //! Errors of offline replays.
 
+use std::path::PathBuf;
+
 use replicator_machine::{ActivationRefusal, Halt, ImageError, ImageUnavailable, SwapError};
 use replicator_storage::StorageError;
 use replicator_types::{LogIndex, ModuleHash, Position, codec::CodecError};
@@ -40,8 +42,8 @@ pub enum OfflineError {
     Empty,
     /// The log begins after the wanted index, and no image at or below it can be used.
     #[error(
-        "index {wanted} can't be reached: the log begins after entry {purged}, and {}; give an index from {purged} on, or another node's data directory",
-        images(*first_image)
+        "index {wanted} can't be reached: the log begins after entry {purged}, and {}",
+        describe_images(*purged, *first_image, damage)
     )]
     Unreachable {
         /// Log index that the replay should reach.
@@ -50,6 +52,8 @@ pub enum OfflineError {
         purged: LogIndex,
         /// Log index of the oldest image. None if there is no image.
         first_image: Option<LogIndex>,
+        /// The errors of the corrupt images at or below `wanted`.
+        damage: Vec<Self>,
     },
     /// The history ends before the wanted index.
     #[error("index {wanted} can't be reached: the last entry is {last}")]
@@ -78,13 +82,23 @@ pub enum OfflineError {
     Runs(String),
     /// A module that the history needs is missing.
     #[error(
-        "module {0} is not in the data directory; start the node, which fetches it from its peers, or take another node's data directory"
+        "module {0} is not in the data directory; first put its file back as modules/{0}.wasm, or start the node, which fetches it from its peers"
     )]
     NoModule(ModuleHash),
+    /// The file of a module that the history needs is corrupt.
+    #[error("the module {} is corrupt: {what}; first put an intact copy of this file back", path.display())]
+    CorruptModule { path: PathBuf, what: String },
 }
 
-fn images(first: Option<LogIndex>) -> String {
-    first.map_or_else(|| "there is no image".into(), |first| format!("the first image is of entry {first}"))
+/// Explains why no image helps in [`OfflineError::Unreachable`], and what to do.
+fn describe_images(purged: LogIndex, first: Option<LogIndex>, damage: &[OfflineError]) -> String {
+    if !damage.is_empty() {
+        let damage: Vec<String> = damage.iter().map(ToString::to_string).collect();
+        return format!("no image up to that index is intact: {}", damage.join("; "));
+    }
+    let first =
+        first.map_or_else(|| "there is no image".into(), |first| format!("the first image is of entry {first}"));
+    format!("{first}; give an index from {purged} on, or another node's data directory")
 }
 
 impl OfflineError {
@@ -103,7 +117,7 @@ impl OfflineError {
             Self::Storage(error) => error.is_damage(),
             Self::Fixture(error) => error.is_damage(),
             Self::Image { source, .. } => !matches!(source, ImageError::Refused(_)),
-            Self::Entry { .. } | Self::Missing(_) | Self::Differs(_) => true,
+            Self::Entry { .. } | Self::Missing(_) | Self::Differs(_) | Self::CorruptModule { .. } => true,
             _ => false,
         }
     }

@@ -80,7 +80,11 @@ impl Folder {
 impl History for Folder {
     fn no_module(&self, hash: ModuleHash) -> OfflineError {
         let failed = self.modules.failed.lock().unwrap_or_else(PoisonError::into_inner).take();
-        failed.map_or(OfflineError::NoModule(hash), OfflineError::Storage)
+        match failed {
+            Some(StorageError::Damaged { path, what, .. }) => OfflineError::CorruptModule { path, what },
+            Some(error) => error.into(),
+            None => OfflineError::NoModule(hash),
+        }
     }
 
     fn images(&self) -> Vec<Position> {

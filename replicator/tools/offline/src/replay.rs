@@ -40,7 +40,8 @@ impl<'h> Replay<'h> {
     /// # Errors
     /// [`OfflineError::Unreachable`] if there is no such image and the log begins later; [`OfflineError::Beyond`] if
     /// the history ends before `until`; [`OfflineError::Empty`] if it is empty; [`OfflineError::NoModule`],
-    /// [`OfflineError::Image`] or [`OfflineError::Storage`] if an intact image can't be used.
+    /// [`OfflineError::CorruptModule`], [`OfflineError::Image`] or [`OfflineError::Storage`] if an intact image can't
+    /// be used.
     pub fn begin(
         history: &'h dyn History,
         until: LogIndex,
@@ -51,7 +52,7 @@ impl<'h> Replay<'h> {
             return Err(OfflineError::Beyond { wanted: until, last });
         }
         let mut replay = Self::new(history, modules);
-        let images = history.images();
+        let (images, mut damage) = (history.images(), Vec::new());
         for position in images.iter().rev().copied().filter(|image| image.index <= until) {
             match replay.restore(position) {
                 Ok(machine) => {
@@ -59,7 +60,12 @@ impl<'h> Replay<'h> {
                     replay.compare_with_cluster(position)?;
                     return Ok(replay);
                 }
-                Err(error) if error.is_damage() => replay.notes.push(format!("{error}; going on without it")),
+                // A replay from an older image would need the same module.
+                Err(error @ OfflineError::CorruptModule { .. }) => return Err(error),
+                Err(error) if error.is_damage() => {
+                    replay.notes.push(format!("{error}; going on without it"));
+                    damage.push(error);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -67,7 +73,7 @@ impl<'h> Replay<'h> {
             None => Ok(replay),
             Some(purged) => {
                 let first_image = images.first().map(|image| image.index);
-                Err(OfflineError::Unreachable { wanted: until, purged: purged.index, first_image })
+                Err(OfflineError::Unreachable { wanted: until, purged: purged.index, first_image, damage })
             }
         }
     }

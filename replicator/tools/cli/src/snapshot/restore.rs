@@ -12,7 +12,6 @@ use replicator_node::{
     Recovered, Restore, RestoreError, clusters_of_peers,
     config::{NodeConfig, NodeFlags},
 };
-use replicator_offline::AccountReset;
 use replicator_storage::{StorageError, restrict_umask};
 use replicator_tls::Tls;
 use serde_json::json;
@@ -26,6 +25,7 @@ use crate::{
     confirmation::{Question, confirm_loss},
     export::in_background,
     limits::ChangeFlags,
+    old_logins::OldLogins,
     output::{self, Format},
     recover,
 };
@@ -99,26 +99,25 @@ impl NewNodeArgs {
     /// Creates the node's data directory from the snapshot `file`, and prints the next steps.
     pub(crate) async fn restore(&self, config: &NodeConfig, file: &Path) -> Result<(), Failure> {
         let (file, limits) = (file.to_owned(), self.limits.changes()?);
-        let (restore, overdue, reset) = in_background(move || {
+        let (restore, overdue, logins) = in_background(move || {
             let (restore, mut machine) = Restore::open_with_machine(&file)?;
             let overdue = OverdueWork::find(&mut machine, Environment::real().clock.now_us());
-            let reset = recover::plan_account_reset(&mut machine);
+            let logins = OldLogins::plan(&mut machine);
             drop(machine);
-            Ok((restore.with_limits(limits)?, overdue, reset))
+            Ok((restore.with_limits(limits)?, overdue, logins))
         })
         .await?;
         overdue.describe().iter().for_each(|work| output::print_remark(self.output.output, work));
-        let AccountReset { requests, logins, failure } = reset;
-        if let Some(failure) = failure {
-            confirm_loss(self.output.output, &recover::describe_failed_reset(&failure), self.yes, &Question::GO_ON)?;
+        if let Some(failure) = logins.describe_failure() {
+            confirm_loss(self.output.output, &failure, self.yes, &Question::GO_ON)?;
         }
-        let restore = restore.with_requests(requests);
+        let restore = restore.with_requests(logins.reset.requests.clone());
         let restored =
             restore.carry_out(config, &self.witnesses, &Environment::real(), &mut output::byte_bar("restoring"))?;
         if let Some(old) = old_cluster(config).await {
             output::print_remark(self.output.output, &old);
         }
-        print(self.output.output, config, &restore, &restored, &overdue, logins)
+        print(self.output.output, config, &restore, &restored, &overdue, &logins)
     }
 }
 
@@ -128,7 +127,7 @@ fn print(
     restore: &Restore,
     restored: &Recovered,
     overdue: &OverdueWork,
-    ended_logins: u64,
+    logins: &OldLogins,
 ) -> Result<(), Failure> {
     if restored.carried_on {
         output::print_remark(format, "a restore was begun here before, and had not ended: it was carried on");
@@ -145,7 +144,7 @@ fn print(
             "join": restored.others.iter().map(|(name, _)| name).collect::<Vec<_>>(),
             "carried_on": restored.carried_on,
             "holds_fetches": true,
-            "ended_logins": ended_logins,
+            "ended_logins": logins.reset.logins,
         },
         "overdue": overdue,
     });
@@ -162,7 +161,7 @@ fn print(
              the state again",
             old.cluster,
             old.position.index,
-            recover::next(restored, joining, ended_logins)
+            recover::next(restored, joining, logins.next_step())
         )
     })
 }

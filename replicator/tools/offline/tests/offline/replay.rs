@@ -68,7 +68,9 @@ fn every_index_is_replayed_to_its_original_state() {
     let bytes = &mut log.image.as_mut().unwrap().1;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    assert!(matches!(replayed(&log, last), Err(OfflineError::Unreachable { .. })));
+    let damaged = replayed(&log, last).unwrap_err();
+    assert!(matches!(damaged, OfflineError::Unreachable { .. }), "{damaged}");
+    assert!(damaged.to_string().contains(&format!("the image at {position} can't be used")), "{damaged}");
 }
 
 #[test]
