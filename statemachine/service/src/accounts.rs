@@ -36,6 +36,8 @@ const LOGINS_MAX: usize = 20;
 const TEXT_BYTES_MAX: usize = 64;
 /// The reserved user of `replicator logout`.
 const OPERATOR: &str = "operator:accounts";
+/// The reserved user of a restore or a recovery. The host gives it fuel in proportion to the state's size.
+const RESTORE_OPERATOR: &str = "operator:long:accounts";
 
 const LOG_IN_FIRST: &str = "log in first";
 const NO_LOGIN: &str = "this browser has no login secret: POST /v1/login makes one";
@@ -95,9 +97,15 @@ pub enum AccountRequest {
         /// The account's user, or `account:` and its name.
         user: User,
     },
+    /// Revokes all one-time codes, and skips the ordinals that lost users may have had. Only for a restore or a
+    /// recovery, and only for accounts in a field: the host resets tables with SQL.
+    Reset {
+        /// Selects the number of skipped ordinals.
+        random: u64,
+    },
 }
 
-/// A query of `accounts.js`, or of `replicator log requests`.
+/// A query of `accounts.js`, or of the commands of `replicator`.
 #[doc(hidden)]
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -110,6 +118,8 @@ pub enum AccountQuery {
     Challenge { name: Option<String> },
     /// The logins of the caller's account.
     Logins {},
+    /// Whether [`AccountRequest::Reset`] is available.
+    CanReset {},
 }
 
 impl Accounts {
@@ -192,6 +202,7 @@ impl Accounts {
                 });
                 Ok(logins.collect())
             }
+            AccountQuery::CanReset {} => Ok(json!(is_in_field())),
         }
     }
 
@@ -206,6 +217,10 @@ impl Accounts {
                 return self.end_logins(&account.ok_or_else(|| no_account(&user))?.user, None).map(Value::from);
             }
             AccountRequest::EndLogins { .. } => return Err("only `replicator logout` can do that".to_owned()),
+            AccountRequest::Reset { random } if caller.as_str() == RESTORE_OPERATOR && is_in_field() => {
+                self.0.reset(random)?;
+            }
+            AccountRequest::Reset { .. } => return Err("only a restore of accounts in a field can do that".to_owned()),
             _ if caller.source() != Source::Login => return Err(NO_LOGIN.to_owned()),
             AccountRequest::Try(request) => return self.execute(cx, *request).and(Err(WOULD_SUCCEED.to_owned())),
             AccountRequest::SignUp { name, password, device } => {
@@ -301,6 +316,14 @@ impl Accounts {
         let mut logins = self.store().logins(user)?;
         logins.retain(|login| Some(&login.user) != kept);
         logins.iter().try_for_each(|login| self.store_mut().end_login(&login.user)).map(|()| logins.len())
+    }
+}
+
+/// Whether the accounts are in [`Maps`], and not in tables.
+fn is_in_field() -> bool {
+    cfg_select! {
+        feature = "sql" => !tables::are_selected(),
+        _ => true,
     }
 }
 

@@ -124,6 +124,65 @@ fn logins_and_codes_in_tables_end_with_their_lineage_and_no_number_is_given_twic
     });
 }
 
+/// Checks that the name `bob` gets another user in each lineage.
+async fn check_named_users(s: &Scenario, mut cluster: Cluster) -> Result<()> {
+    let mut users = vec![sign_up(&cluster, "ann").await?];
+    let file = save(s, &cluster).await?;
+    users.push(sign_up(&cluster, "bob").await?);
+    ensure!(users == ["account:ann", "account:bob"], "{users:?}");
+    for _ in 0..2 {
+        restore(&mut cluster, &file, &[]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        let user = sign_up(&cluster, "bob").await?;
+        ensure!(user.starts_with("account:bob#") && !users.contains(&user), "{user} after {users:?}");
+        users.push(user);
+    }
+    recover(&mut cluster).await?;
+    let user = sign_up(&cluster, "cem").await?;
+    let ordinal = |user: &str| anyhow::Ok(user.split_once('#').context("no ordinal")?.1.parse::<u64>()?);
+    ensure!(ordinal(&user)? >= ordinal(&users[3])? + 100_000, "lost entries may have had {user}: {users:?}");
+    Ok(())
+}
+
+#[test]
+fn no_named_user_in_tables_is_given_twice() {
+    scenario(async |s| {
+        s.may_take(4); // Tools and nodes compile the engine.
+        let source = s.file("app.ts", &CLUB.replace(r#""numbered""#, "true"))?;
+        check_named_users(s, s.cluster(1, &source).await?).await
+    });
+}
+
+#[test]
+fn no_named_user_in_a_field_is_given_twice() {
+    scenario(async |s| check_named_users(s, s.cluster(1, &module("auction")).await?).await);
+}
+
+#[test]
+fn codes_in_a_field_end_with_their_lineage() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(1, &module("auction")).await?;
+        sign_up(&cluster, "ann").await?;
+        let address = r#"{"set_address": {"address": "ann@example.com"}}"#;
+        cluster.replicator(&["call", "--user", &login_of("ann"), address]).await?.exits(0)?;
+        // An account has at most three valid codes, so three new codes show that no earlier code is valid.
+        let make_all_codes = async |cluster: &Cluster| {
+            let forgot = ["call", "forgot_password", "ann"];
+            for _ in 0..3 {
+                cluster.replicator(&forgot).await?.exits(0)?;
+            }
+            cluster.replicator(&forgot).await?.exits(1)?.complains_of(&["3 codes are still valid"]).map(drop)
+        };
+        make_all_codes(&cluster).await?;
+        let file = save(s, &cluster).await?;
+        restore(&mut cluster, &file, &[]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        make_all_codes(&cluster).await?;
+        recover(&mut cluster).await?;
+        make_all_codes(&cluster).await
+    });
+}
+
 #[test]
 fn restore_that_cannot_end_the_logins_needs_yes() {
     scenario(async |s| {

@@ -3,8 +3,8 @@
 //!
 //! The restored state lacks the old lineage's last entries, which may have ended logins, used one-time codes and
 //! created accounts. So the requests end all logins and codes, and skip the numbers that lost accounts may have had.
-//! They are ordinary log entries, and use only calls that released modules understand. Those modules therefore need no
-//! rebuild.
+//! They are ordinary log entries, and use only calls that the active module understands. A module built with 0.8 or
+//! earlier ignores the gap for users that contain a name, and keeps its codes if its accounts are in a field.
 
 use bytes::Bytes;
 use replicator_machine::{Machine, RequestResult};
@@ -32,6 +32,13 @@ const END_CODES: &str = "update rsm_accounts set codes = null where codes not nu
 /// Succeeds only if the accounts are in tables. After a rollback to a build of 0.7, the tables exist but are unused.
 const PROBE_TABLES: &str = "select rsm_hash('')";
 const LOG_OUT: &[u8] = br#"{"$account": {"log_out": {}}}"#;
+/// A query that answers true if the module has the request `reset` for its accounts in a field.
+const CAN_RESET: &[u8] = br#"{"$account": {"can_reset": {}}}"#;
+/// The only user that may send the request `reset`.
+const RESET_OPERATOR: &str = "operator:long:accounts";
+/// The keys of `rsm_names` that have the highest number of a numbered user, and the floor for the ordinals of users
+/// that contain a name (`statemachine/service/src/accounts/names.rs`).
+const COUNTER_STEMS: [&str; 2] = ["", "#"];
 
 /// The requests with which a new lineage must begin. Empty unless the module is a service with accounts.
 #[derive(Debug, Default)]
@@ -62,16 +69,29 @@ impl AccountReset {
         }
         let operator = User::try_from(LONG_SQL_OPERATOR.to_owned()).expect("the name is short");
         if query_ok(machine, &operator, &sql(PROBE_TABLES))?.is_none_or(|answer| !answer["rows"][0][0].is_string()) {
+            self.add_field_reset(machine, random)?;
             return self.add_logouts(machine);
         }
         // Each statement is a request of its own, so that a rejected statement doesn't undo the others.
         let ended = self.add(machine, operator.clone(), sql(END_LOGINS))?;
         self.logins = ended.and_then(|answer| answer["rows"][0][0].as_u64()).unwrap_or_default();
         self.add(machine, operator.clone(), sql(END_CODES))?;
-        self.add(machine, operator, sql(&skip_numbers(GAP_MIN + random % (GAP_MAX - GAP_MIN)))).map(drop)
+        for stem in COUNTER_STEMS {
+            self.add(machine, operator.clone(), sql(&skip_numbers(stem, GAP_MIN + random % (GAP_MAX - GAP_MIN))))?;
+        }
+        Ok(())
     }
 
-    /// Logs out each browser of a service that has its accounts in a field of its state. Such users have no numbers.
+    /// Ends the codes and skips the ordinals of accounts in a field, if the module has the request for that.
+    fn add_field_reset(&mut self, machine: &mut Machine, random: u64) -> Result<(), OfflineError> {
+        let operator = User::try_from(RESET_OPERATOR.to_owned()).expect("the name is short");
+        if query_ok(machine, &operator, CAN_RESET)? == Some(Value::Bool(true)) {
+            self.add(machine, operator, json!({ "$account": { "reset": { "random": random } } }).to_string().into())?;
+        }
+        Ok(())
+    }
+
+    /// Logs out each browser of a service that has its accounts in a field of its state.
     fn add_logouts(&mut self, machine: &mut Machine) -> Result<(), OfflineError> {
         // The author chooses the field's name, so take all texts that look like a login, and let the service check
         // them.
@@ -106,12 +126,13 @@ impl AccountReset {
     }
 }
 
-/// Returns a statement that raises the highest number of a user by `gap`. `rsm_names` has that number under the empty
-/// name (`statemachine/service/src/sql/accounts/schema.rs`).
-fn skip_numbers(gap: u64) -> String {
+/// Returns a statement that raises the highest ordinal of `stem` by `gap`
+/// (`statemachine/service/src/sql/accounts/schema.rs`).
+fn skip_numbers(stem: &str, gap: u64) -> String {
     format!(
         "insert into rsm_names (hash, ordinal, status) \
-         select rsm_hash(''), ifnull(max(ordinal), 0) + {gap}, 'held' from rsm_names where hash = rsm_hash('') \
+         select rsm_hash('{stem}'), ifnull(max(ordinal), 0) + {gap}, 'held' \
+         from rsm_names where hash = rsm_hash('{stem}') \
          on conflict do update set ordinal = excluded.ordinal"
     )
 }

@@ -1,18 +1,23 @@
 //! The accounts of a service without tables.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde::{Deserialize, Serialize};
 use statemachine::parts::{also_depends_on, changed};
 
 use super::{
-    names::{folded, join_user, split_user},
+    names::{FLOOR_STEM, folded, join_user, split_user},
     store::{Account, Code, Login, Password, Store, name_is_taken},
 };
 use crate::User;
 
-/// Maximum number of accounts, including deleted ones.
+/// Maximum number of accounts, including deleted ones, and of the names in [`Maps::freed`].
 const ACCOUNTS_MAX: usize = 500_000;
+/// Bounds of the random number of ordinals that a restore skips. Ordinals are stored in 32 bits, which suffice for
+/// about 800 restores in a row. Two restores of one snapshot skip equally many with a probability of 1 in 10 million.
+const GAPS: Range<u32> = 100_000..10_100_000;
+/// Maximum of the floor of ordinals ([`FLOOR_STEM`]). The rest of the 32 bits is for `free_name`.
+const FLOOR_MAX: u32 = 4_000_000_000;
 /// The dependency key (see `statemachine::parts`) of live queries that read which accounts exist. Each login has a key
 /// too: its user name.
 const ACCOUNTS_PART: &str = "$accounts";
@@ -23,7 +28,8 @@ pub(crate) struct Maps {
     pub(crate) accounts: BTreeMap<String, Option<Entry>>,
     /// Maps each login to its account's case-folded name. *Invariant:* the keys are exactly the logins in `accounts`.
     pub(crate) logins: BTreeMap<User, String>,
-    /// For each case-folded name that `free_name` has released, the number of deleted accounts that had this name.
+    /// For each case-folded name, the highest ordinal that `free_name` has released or a restore has skipped. Also has
+    /// [`FLOOR_STEM`], which modules that don't know it preserve here.
     #[serde(default)]
     pub(crate) freed: BTreeMap<String, u32>,
 }
@@ -35,7 +41,7 @@ pub(crate) struct Entry {
     pub(crate) password: Password,
     pub(crate) logins: Vec<Login>,
     pub(crate) ended: u64,
-    /// Number of deleted accounts that had the same name. Distinguishes this account's [`User`] from theirs.
+    /// The ordinal of the account's [`User`], minus 1. *Invariant:* equals the name's value in [`Maps::freed`], or 0.
     #[serde(default)]
     pub(crate) namesakes: u32,
     #[serde(default)]
@@ -69,6 +75,18 @@ impl Maps {
         self.accounts.get(folded)?.as_ref()
     }
 
+    /// Revokes all one-time codes, and raises the floor of ordinals by a gap that `random` selects.
+    pub(super) fn reset(&mut self, random: u64) -> Result<(), String> {
+        let gap = u64::from(GAPS.start) + random % u64::from(GAPS.end - GAPS.start);
+        let highest = self.freed.values().copied().max().unwrap_or_default();
+        let floor = u32::try_from(u64::from(highest) + gap).ok().filter(|floor| *floor <= FLOOR_MAX);
+        self.freed.insert(FLOOR_STEM.to_owned(), floor.ok_or("earlier restores have used up the numbers of users")?);
+        for entry in self.accounts.values_mut().flatten().filter(|entry| !entry.codes.is_empty()) {
+            entry.codes = Vec::new();
+        }
+        Ok(())
+    }
+
     fn existing(&mut self, folded: &str) -> &mut Entry {
         self.accounts.get_mut(folded).and_then(Option::as_mut).expect("the caller has found the account")
     }
@@ -98,10 +116,13 @@ impl Store for Maps {
         if self.accounts.contains_key(&folded) {
             return Err(name_is_taken(&name));
         }
-        if self.accounts.len() + self.freed.len() >= ACCOUNTS_MAX {
+        if self.accounts.len().max(self.freed.len()) >= ACCOUNTS_MAX {
             return Err(format!("there are {ACCOUNTS_MAX} accounts already, and there can't be more"));
         }
-        let namesakes = self.freed.get(&folded).copied().unwrap_or_default();
+        let namesakes = self.freed.get(&folded).max(self.freed.get(FLOOR_STEM)).copied().unwrap_or_default();
+        if namesakes > 0 {
+            self.freed.insert(folded.clone(), namesakes);
+        }
         let entry = Entry { name, password, logins: Vec::new(), ended: 0, namesakes, codes: Vec::new() };
         changed(ACCOUNTS_PART);
         Ok(self.accounts.entry(folded).or_default().insert(entry).user())

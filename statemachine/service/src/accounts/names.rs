@@ -8,6 +8,10 @@ use crate::User;
 /// The zero-width non-joiner and joiner. Some scripts need them, but they are invisible, so comparisons ignore them.
 const JOINERS: [char; 2] = ['\u{200c}', '\u{200d}'];
 
+/// A stem that no account has. Its highest ordinal is a floor for all names: a new user with a name gets a higher one.
+/// A restore or a recovery raises the floor above the ordinals of the users that it may have lost.
+pub(crate) const FLOOR_STEM: &str = "#";
+
 /// Validates the name of a new account, and returns it in NFC with whitespace collapsed.
 pub(crate) fn checked_name(typed: &str) -> Result<String, String> {
     let name: String = typed.split_whitespace().collect::<Vec<_>>().join(" ").nfc().collect();

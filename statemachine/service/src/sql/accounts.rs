@@ -11,7 +11,7 @@ use crate::{
     User,
     accounts::{
         maps::Maps,
-        names::{folded, join_user},
+        names::{FLOOR_STEM, folded, join_user},
         store::{Account, Login, Password, Store, name_is_taken},
     },
 };
@@ -160,7 +160,7 @@ impl Store for AccountTables {
         let user = match (call::user_ids(), stem_history(&folded)?) {
             _ if self.named(&folded)?.is_some() => return Err(name_is_taken(&name)),
             (Some(UserIds::Numbered), _) => next_numbered_user()?,
-            (_, (ordinal, true)) => join_user(&name, ordinal.saturating_add(1)),
+            (_, (ordinal, true)) => join_user(&name, ordinal.max(stem_history(FLOOR_STEM)?.0).saturating_add(1)),
             (_, (_, false)) => return Err(name_is_taken(&name)),
         };
         change(query(CREATE).bind(&user).bind(&name).bind(&folded).bind(&salt).bind(&key)).map(|_| user)

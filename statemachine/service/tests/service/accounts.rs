@@ -376,6 +376,36 @@ fn tried_request_tells_its_outcome_and_changes_nothing<S: Service>() {
     browsers.sign_up(browser, "bob").unwrap();
 }
 
+#[test]
+fn reset_of_a_field_ends_codes_and_skips_ordinals_also_for_later_tables() {
+    let mut browsers = Browsers::<Club>::new();
+    let [ann, bob, eve] = ["1", "2", "3"].map(|hash| browsers.open(hash));
+    browsers.sign_up(ann, "Ann").unwrap();
+    let code = browsers.forgot(&User::account("Ann")).unwrap();
+    let reset = json!({ "$account": { "reset": { "random": 7 } } });
+    for caller in ["login:1", "account:Ann", "certificate:club#operator:long:accounts"] {
+        assert!(browsers.call_as(caller, &reset).unwrap_err().contains("only"), "{caller}");
+    }
+    browsers.call_as("operator:long:accounts", &reset).unwrap();
+    assert!(browsers.set_password(ann, "ann", &code, "5678").unwrap_err().contains("the code is wrong"));
+    assert_eq!(browsers.user(ann), Some(User::account("Ann")));
+    for user in ["bob#100008", "bob#100009"] {
+        browsers.sign_up(bob, "bob").unwrap();
+        browsers.log_in(eve, "BOB", "1234").unwrap();
+        assert_eq!(browsers.user(eve), Some(User::account(user)));
+        assert!(browsers.manage("expel", "bob") && browsers.manage("free_name", "bob"));
+    }
+
+    let mut browsers = browsers.swap::<TableClub>();
+    assert!(browsers.call_as("operator:long:accounts", &reset).unwrap_err().contains("only"));
+    for (name, user) in [("bob", "bob#100010"), ("eve", "eve#100008"), ("eve", "eve#100009")] {
+        let browser = browsers.open(name);
+        browsers.sign_up(browser, name).unwrap();
+        assert_eq!(browsers.user(browser), Some(User::account(user)));
+        assert!(browsers.manage("expel", name) && browsers.manage("free_name", name));
+    }
+}
+
 macro_rules! with_each_store {
     ($($test:ident)*) => {
         mod in_field { $(#[test] fn $test() { super::$test::<super::Club>(); })* }

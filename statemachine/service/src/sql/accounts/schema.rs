@@ -5,7 +5,7 @@
 //!
 //! No two accounts may ever get the same user. A user consists of a *stem* and an ordinal
 //! ([`join_user`](crate::accounts::names::join_user)), and `rsm_names` has the highest ordinal of each stem. Only a stem
-//! that has always been the name of a single, existing account needs no row. The column `status` is
+//! that has always been the name of a single, existing account with ordinal 1 needs no row. The column `status` is
 //!
 //! - `held` while an existing account's user has the stem. No other account may have that name.
 //! - `deleted` after that account's deletion. Nobody can sign up for a user with this stem.
@@ -65,7 +65,8 @@ pub(super) fn create_tables(database: &Database) -> Result<()> {
 /// Creates the triggers and the SQL functions for this connection. The tables must exist.
 pub(super) fn create_triggers(database: &Database) -> Result<()> {
     register_functions(&database.connection)?;
-    let hold = record_stem("new.user", "held", "stem != rsm_fold(new.name) or known.hash not null");
+    let needs_row = "stem != rsm_fold(new.name) or known.hash not null or rsm_ordinal(new.user) > 1";
+    let hold = record_stem("new.user", "held", needs_row);
     let take_name = format!(
         "select raise(abort, 'the name ' || new.name || ' is taken')
          where exists (select 1 from rsm_accounts where folded = rsm_fold(new.name) and user != new.user)
