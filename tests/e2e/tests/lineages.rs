@@ -148,7 +148,7 @@ async fn check_named_users(s: &Scenario, mut cluster: Cluster) -> Result<()> {
 fn no_named_user_in_tables_is_given_twice() {
     scenario(async |s| {
         s.may_take(4); // Tools and nodes compile the engine.
-        let source = s.file("app.ts", &CLUB.replace(r#""numbered""#, "true"))?;
+        let source = s.file("app.ts", CLUB.replace(r#""numbered""#, "true"))?;
         check_named_users(s, s.cluster(1, &source).await?).await
     });
 }

@@ -14,6 +14,13 @@ const BY_HAND: &str = "`replicator logout account:NAME` ends the logins of one a
     `replicator sql --write \"delete from rsm_logins; update rsm_accounts set codes = null\"` ends all logins and \
     one-time codes";
 
+/// What an operator must know of a module from before [`LINEAGE_SDK`], with and without a service's accounts.
+const OLD_SERVICE: &str = "before people sign up, rebuild the service with this program, and activate it: a build of 0.8 \
+    or older may give a lost account's user, such as `account:Ann`, to another person. Without tables, the rebuild doesn't \
+    prevent that, and used one-time codes are valid again until they expire";
+const OLD_MODULE: &str = "if the module keeps logins or keys of devices itself, those that were ended since this state are \
+    valid again: end them again. It was built without the SDK of 0.9 or later, so it may not notice the new lineage";
+
 /// What a new lineage does about the logins in the state that it takes over.
 pub(crate) struct OldLogins {
     pub(crate) reset: AccountReset,
@@ -43,19 +50,15 @@ impl OldLogins {
 
     /// Returns the item about logins in the list of next steps, if there is anything to say.
     pub(crate) fn next_step(&self) -> Option<String> {
-        let AccountReset { requests, logins, failure, .. } = &self.reset;
-        if failure.is_some() {
-            Some(format!("if the module has accounts, end their old logins by hand: {BY_HAND}"))
-        } else if *logins > 0 {
-            Some(format!("the service's users log in again: all logins to its accounts have ended ({logins})"))
-        } else if self.has_old_sdk && requests.is_empty() {
-            let step = "if the module keeps logins or keys of devices itself, those that were ended since this state are \
-                valid again: end them again. It was built without the SDK of 0.9 or later, so it may not notice the new \
-                lineage";
-            Some(step.to_owned())
-        } else {
-            None
-        }
+        let AccountReset { has_accounts, logins, failure, .. } = &self.reset;
+        let ended = match failure {
+            Some(_) => Some(format!("if the module has accounts, end their old logins by hand: {BY_HAND}")),
+            None => (*logins > 0)
+                .then(|| format!("the service's users log in again: all logins to its accounts have ended ({logins})")),
+        };
+        let old_sdk = self.has_old_sdk.then_some(if *has_accounts { OLD_SERVICE } else { OLD_MODULE });
+        let parts: Vec<&str> = ended.as_deref().into_iter().chain(old_sdk).collect();
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
 
     /// Like [`Self::next_step`], for a continued recovery, whose plan is no longer known.
@@ -73,6 +76,20 @@ fn sdk_tells_lineage(description: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operator_learns_what_an_old_module_cannot_reset() {
+        let step = |has_accounts, logins, has_old_sdk| {
+            let reset = AccountReset { has_accounts, logins, ..AccountReset::default() };
+            OldLogins { reset, has_old_sdk }.next_step().unwrap_or_default()
+        };
+        for logins in [0, 2] {
+            assert!(step(true, logins, true).contains(OLD_SERVICE));
+            assert!(!step(true, logins, false).contains(OLD_SERVICE));
+        }
+        assert!(step(true, 2, true).contains("have ended (2)"));
+        assert_eq!([step(false, 0, true), step(false, 0, false)], [OLD_MODULE, ""]);
+    }
 
     #[test]
     fn only_a_known_sdk_from_0_9_on_tells_the_lineage() {

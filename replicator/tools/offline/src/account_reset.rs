@@ -43,6 +43,8 @@ const COUNTER_STEMS: [&str; 2] = ["", "#"];
 /// The requests with which a new lineage must begin. Empty unless the module is a service with accounts.
 #[derive(Debug, Default)]
 pub struct AccountReset {
+    /// Whether the module is a service with accounts.
+    pub has_accounts: bool,
     /// The requests in log order, each with its caller.
     pub requests: Vec<(User, Bytes)>,
     /// Number of logins that the requests end.
@@ -64,7 +66,8 @@ impl AccountReset {
     }
 
     fn add_requests(&mut self, machine: &mut Machine, random: u64) -> Result<(), OfflineError> {
-        if !has_accounts(machine)? {
+        self.has_accounts = has_accounts(machine)?;
+        if !self.has_accounts {
             return Ok(());
         }
         let operator = User::try_from(LONG_SQL_OPERATOR.to_owned()).expect("the name is short");
