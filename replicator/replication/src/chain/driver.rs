@@ -151,6 +151,9 @@ pub(super) struct Driver {
     next_transfer: (u64, u64),
     /// Consecutive ticks in which this node led the configuration group while another voter could form a longer chain.
     worse_connected_ticks: u64,
+    /// The grace period of the last leadership transfer that this node began as a stuck coordinator. Zero once the chain
+    /// works again.
+    transfer_grace_ticks: u64,
     /// Consecutive ticks in which this node wasn't connected to a quorum of the configuration group.
     cut_off_ticks: u64,
     /// Consecutive ticks in which this chain member was sealed, or its successor's response was overdue.
@@ -184,6 +187,7 @@ impl Driver {
             leader: None,
             next_transfer: (0, leadership::TRANSFER_TICKS),
             worse_connected_ticks: 0,
+            transfer_grace_ticks: 0,
             cut_off_ticks: 0,
             interrupted_ticks: 0,
             stuck_entries: None,

@@ -57,7 +57,7 @@ impl Successor {
 
 impl Majority {
     /// Transfers leadership to the voter `to`, and returns once openraft has been told to start the transfer. `grace`
-    /// extends the time for which `to` may make no progress.
+    /// extends the time for which `to` may make no progress, and `to` may be silent for `grace / 8`.
     ///
     /// # Errors
     /// If this replica isn't the leader, or `to` isn't a voter or doesn't catch up. Leadership is then unchanged.
@@ -93,6 +93,7 @@ impl Majority {
         let last = super::read_state(&self.raft, |state| state.log_ids.last().map(|id| id.index)).await;
         let entries = last.map_err(|_| ChangeError::Stopping)?.map_or(0, |last| last + 1);
         let (mut metrics, mut least_lack, mut progressed) = (self.raft.metrics(), u64::MAX, Instant::now());
+        let mut in_contact_at = Instant::now();
         loop {
             let matched = {
                 let now = metrics.borrow_watched();
@@ -107,8 +108,13 @@ impl Majority {
             if lacks < least_lack {
                 (least_lack, progressed) = (lacks, Instant::now());
             }
+            let is_in_contact = self.links.followers.is_in_contact(to);
+            if is_in_contact {
+                in_contact_at = Instant::now();
+            }
             let successor = Successor {
-                is_in_contact: self.links.followers.is_in_contact(to),
+                // A long catch-up on a lossy link would rarely finish if one late heartbeat ended it.
+                is_in_contact: is_in_contact || in_contact_at.elapsed() < grace / 8,
                 has_answered: self.links.followers.has_answered(to, began),
                 lacks,
                 is_stalled: progressed.elapsed() > self.stall_max(to) + grace,

@@ -27,6 +27,9 @@ impl Driver {
     pub(super) fn pass_leadership(&mut self) {
         let (is_witness, better) = (self.parts.replica.is_none(), self.better_connected_voter());
         self.worse_connected_ticks = if better.is_some() { self.worse_connected_ticks + 1 } else { 0 };
+        if self.transfer_grace_ticks > 0 && (!self.leads() || self.is_chain_working()) {
+            self.transfer_grace_ticks = 0;
+        }
         if !self.leads() || is_witness && better.is_none() {
             self.next_transfer = (self.ticks + TRANSFER_TICKS, TRANSFER_TICKS);
             return;
@@ -50,13 +53,22 @@ impl Driver {
         }
         self.next_transfer = (self.ticks + wait + allowance, (2 * wait).min(TRANSFER_TICKS_MAX));
         // A stuck chain may depend on this transfer. So the grace period grows, until even a slow disk has enough time.
-        let grace_ticks = if is_changing { self.worse_connected_ticks.min(GRACE_TICKS_MAX) } else { 0 };
+        // It also doubles with each attempt, because one late measurement on a lossy link resets `worse_connected_ticks`.
+        let doubled = if better.is_some() { 2 * self.transfer_grace_ticks } else { 0 };
+        let grace_ticks = if is_changing { self.worse_connected_ticks.max(doubled).min(GRACE_TICKS_MAX) } else { 0 };
+        self.transfer_grace_ticks = self.transfer_grace_ticks.max(grace_ticks);
         let (group, grace) = (self.parts.group.clone(), self.parts.tick * grace_ticks as u32);
         self.transfer = Some(tokio::spawn(async move {
             if let Err(error) = group.hand_over(disk, grace).await {
-                tracing::debug!(%error, "the configuration group's leader stays for now");
+                tracing::debug!(%error, grace_ticks, "the configuration group's leader stays for now");
             }
         }));
+    }
+
+    /// Whether the coordinator only watches the chain, and sees no trouble.
+    fn is_chain_working(&self) -> bool {
+        let status = self.parts.coordinator.status();
+        status.phase == CoordinatorPhase::Watching && status.trouble.is_none()
     }
 
     /// Returns the voter that could form the longest chain, if this node leads and could form only a shorter chain. A
