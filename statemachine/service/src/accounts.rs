@@ -100,7 +100,7 @@ pub enum AccountRequest {
     /// Revokes all one-time codes, and skips the ordinals that lost users may have had. Only for a restore or a
     /// recovery, and only for accounts in a field: the host resets tables with SQL.
     Reset {
-        /// Selects the number of skipped ordinals.
+        /// Entropy that decides how far the `N` of new users, as in `account:#N`, jumps ahead.
         random: u64,
     },
 }

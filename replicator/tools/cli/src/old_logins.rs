@@ -14,10 +14,11 @@ const BY_HAND: &str = "`replicator logout account:NAME` ends the logins of one a
     `replicator sql --write \"delete from rsm_logins; update rsm_accounts set codes = null\"` ends all logins and \
     one-time codes";
 
-/// What an operator must know of a module from before [`LINEAGE_SDK`], with and without a service's accounts.
+/// The next step after a restore of a service that has accounts, and an SDK older than [`LINEAGE_SDK`].
 const OLD_SERVICE: &str = "before people sign up, rebuild the service with this program, and activate it: a build of 0.8 \
     or older may give a lost account's user, such as `account:Ann`, to another person. Without tables, the rebuild doesn't \
     prevent that, and used one-time codes are valid again until they expire";
+/// The next step after a restore of any other module whose SDK is unknown, or older than [`LINEAGE_SDK`].
 const OLD_MODULE: &str = "if the module keeps logins or keys of devices itself, those that were ended since this state are \
     valid again: end them again. It was built without the SDK of 0.9 or later, so it may not notice the new lineage";
 

@@ -36,8 +36,8 @@ const LOG_OUT: &[u8] = br#"{"$account": {"log_out": {}}}"#;
 const CAN_RESET: &[u8] = br#"{"$account": {"can_reset": {}}}"#;
 /// The only user that may send the request `reset`.
 const RESET_OPERATOR: &str = "operator:long:accounts";
-/// The keys of `rsm_names` that have the highest number of a numbered user, and the floor for the ordinals of users
-/// that contain a name (`statemachine/service/src/accounts/names.rs`).
+/// The keys of two counters in `rsm_names`: the last `N` in `account:#N`, and the lower bound of the next `N` in
+/// `account:Ann#N` (`statemachine/service/src/accounts/names.rs`).
 const COUNTER_STEMS: [&str; 2] = ["", "#"];
 
 /// The requests with which a new lineage must begin. Empty unless the module is a service with accounts.

@@ -16,7 +16,8 @@ const ACCOUNTS_MAX: usize = 500_000;
 /// Bounds of the random number of ordinals that a restore skips. Ordinals are stored in 32 bits, which suffice for
 /// about 800 restores in a row. Two restores of one snapshot skip equally many with a probability of 1 in 10 million.
 const GAPS: Range<u32> = 100_000..10_100_000;
-/// Maximum of the floor of ordinals ([`FLOOR_STEM`]). The rest of the 32 bits is for `free_name`.
+/// Restores raise the first `N` of new users such as `account:Ann#N` at most to this value. The rest of the 32 bits is
+/// for `free_name`, which counts on from there.
 const FLOOR_MAX: u32 = 4_000_000_000;
 /// The dependency key (see `statemachine::parts`) of live queries that read which accounts exist. Each login has a key
 /// too: its user name.
