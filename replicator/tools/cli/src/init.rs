@@ -224,6 +224,12 @@ async fn status(client: &Client, endpoint: &str) -> replicator_client::Result<pb
     }
 }
 
+/// Adds to the `error` of a status RPC whether the node at `endpoint` is silent or has rejected the caller.
+pub(super) fn status_error(endpoint: &str, error: Error) -> anyhow::Error {
+    let what = if crate::status::is_final(&error) { "has rejected this command" } else { "doesn't respond" };
+    anyhow::Error::new(error).context(format!("{endpoint} {what}"))
+}
+
 /// Describes a node as a future member with the client address `address`.
 pub(super) fn new_member(status: pb::StatusResponse, address: &str) -> pb::Member {
     pb::Member {
@@ -264,7 +270,7 @@ pub async fn make_cluster(
     let mut founded = None;
     for endpoint in &client.endpoints() {
         let answer = run_with_notice(tell, &format!("{endpoint} to respond"), status(client, endpoint)).await;
-        let status = answer.with_context(|| format!("{endpoint} doesn't respond"))?;
+        let status = answer.map_err(|error| status_error(endpoint, error))?;
         if !status.module_sha256.is_empty() {
             bail!(
                 "{} at {endpoint} belongs to cluster {} already; `init` makes new clusters only, of blank nodes",

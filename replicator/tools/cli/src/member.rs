@@ -4,7 +4,7 @@ mod asking;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use replicator_client::Client;
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
@@ -138,7 +138,7 @@ async fn list(cluster: &ClusterArgs) -> Result<(), Failure> {
 }
 
 async fn newcomer(client: &Client, address: &str) -> anyhow::Result<StatusResponse> {
-    client.status(address, false).await.with_context(|| format!("{address} doesn't respond"))
+    client.status(address, false).await.map_err(|error| crate::init::status_error(address, error))
 }
 
 /// Adds a node, and waits until it is ready, so that the member that it replaces can be removed safely.

@@ -172,7 +172,7 @@ async fn wait_ready(client: &Client, within: Duration) -> anyhow::Result<()> {
 }
 
 /// Whether retrying is pointless. Connection errors aren't final, because the node may be restarting.
-fn is_final(error: &Error) -> bool {
+pub(crate) fn is_final(error: &Error) -> bool {
     let never = [Code::Unimplemented, Code::Unauthenticated, Code::PermissionDenied];
     matches!(error, Error::Rpc(status) if never.contains(&status.code()))
 }
