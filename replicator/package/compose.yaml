@@ -7,7 +7,8 @@ x-node: &node
   stop_grace_period: 1m
   depends_on: { certificates: { condition: service_completed_successfully } }
 services:
-  # Makes the certificates of the nodes and of an operator, and renews them at each `up`.
+  # Makes the certificates of the nodes and of an operator, and renews them at each `up`. The authority's key stays on a
+  # volume that no node mounts.
   certificates:
     image: *image
     entrypoint: [sh, -ec]
@@ -15,7 +16,8 @@ services:
       - |
         replicator certificates node n1 n2 n3 --dir /data
         replicator certificates operator me --dir /data
-    volumes: [certificates:/data]
+        cp /data/*.pem /certificates
+    volumes: [authority:/data, certificates:/certificates]
   n1:
     <<: *node
     environment: &environment
@@ -47,4 +49,4 @@ services:
       REPLICATOR_PEER_ADDRESS: n3:7201
       REPLICATOR_TLS_IDENTITY: /certificates/n3.pem
     volumes: [n3:/data, certificates:/certificates:ro]
-volumes: { n1: {}, n2: {}, n3: {}, certificates: {} }
+volumes: { n1: {}, n2: {}, n3: {}, authority: {}, certificates: {} }
