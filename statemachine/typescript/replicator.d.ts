@@ -145,8 +145,10 @@ declare module "replicator" {
 
   /** What every call knows. `Date.now()` is the time of the log entry. */
   export interface QueryContext {
-    /** The caller, such as `account:ann`. Null for anonymous callers, and in timers. */
+    /** The caller, such as `account:ann`. Null for anonymous callers, for mere visitors, and in timers. */
     readonly user: string | null;
+    /** `login:…` for a caller with a login secret, which anybody can make. It only recognises the same browser again. */
+    readonly visitor: string | null;
     /** A name for the client's session that others may see. Null for callers over HTTP, and in timers. */
     readonly caller: string | null;
     /** Sends an event to the subscribers of a topic. `type` must be among the service's `events`. */
@@ -316,7 +318,7 @@ declare module "replicator" {
     again?: boolean;
   }
 
-  export type Run<R> = { user: string | null } & (
+  export type Run<R> = { user: string | null; visitor?: string } & (
     { status: "waiting" | "cancelled" } | { status: "done"; result: R } | { status: "refused"; error: Json }
   );
 
@@ -365,11 +367,7 @@ declare module "replicator" {
     options?: { unsigned?: boolean },
   ): Webhook;
 
-  /**
-   * The `cx` of a route. In a GET or HEAD, the functions that change something throw.
-   *
-   * Anybody can make up a `user` such as `login:…`. With tokens of your own, look the token up in your table instead.
-   */
+  /** The `cx` of a route. In a GET or HEAD, the functions that change something throw. */
   export interface RouteContext extends Context {
     /** Returns an Argon2id hash to store. `password` must be the unchanged value of a field among `passwords`. */
     hashPassword(password: string): string;
@@ -400,7 +398,14 @@ declare module "replicator" {
     email: string | null;
     isEmailVerified: boolean;
     groups: string[];
+    /** The user's values of the claims that the node's configuration lists in `claims`. */
+    claims: Record<string, Json>;
+    /** The scopes of the token that the caller has sent. Null if a person has come from the provider's login page. */
+    scopes: string[] | null;
   }
+
+  /** As the result of `loggedIn`, limits that login or token to queries, subscriptions, and a route's GET and HEAD. */
+  export const readOnly: unique symbol;
 
   // The service
 
@@ -432,7 +437,7 @@ declare module "replicator" {
     init?: () => void;
     /** Decides whether `cx.user` may subscribe to a topic. Default: everybody may. */
     topics?: (cx: QueryContext, topic: string) => Returned<boolean>;
-    /** Gets the profile of `cx.user` at each login with a provider. A `Refusal` refuses the login. */
+    /** Admits `cx.user` at each login with a provider, and for its bearer tokens. It may refuse, or return `readOnly`. */
     loggedIn?: (cx: Context, profile: Profile) => void;
     connected?: (cx: Context) => void;
     disconnected?: (cx: Context) => void;
@@ -451,7 +456,7 @@ declare module "replicator/workflows" {
 
   export { Cancelled, signal, type Run, type Signal, type Workflow } from "replicator";
 
-  /** What a workflow can do. `user` is the one who has started the run. */
+  /** What a workflow can do. `user`, or else `visitor`, is the one who has started the run. */
   export interface WorkflowContext extends Context {
     readonly runId: string;
     sleep(ms: number): Promise<void>;

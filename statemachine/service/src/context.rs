@@ -40,6 +40,8 @@ pub struct Context<'a> {
     pub(crate) is_refused: bool,
     /// The caller, resolved to an account if the application has accounts. Set for requests and queries.
     pub(crate) user: Option<User>,
+    /// The `login:HASH` of the caller's login secret, if the caller has shown one.
+    pub(crate) visitor: Option<User>,
     /// The idempotency key under which the response will be stored.
     pub(crate) keyed: Option<Keyed>,
     /// The response to store under the idempotency key, if a retry must not get `answer`.
@@ -130,6 +132,7 @@ impl<'a> Context<'a> {
             answer,
             is_refused: false,
             user,
+            visitor: None,
             keyed,
             stored_answer: None,
             http: None,
@@ -152,8 +155,8 @@ impl<'a> Context<'a> {
         self.entry.session
     }
 
-    /// Returns the user who makes this request or query. None for anonymous callers, timers, and sessions that are
-    /// opened or closed.
+    /// Returns the user who makes this request or query. None for anonymous callers, mere
+    /// [visitors](Self::visitor), timers, and sessions that are opened or closed.
     ///
     /// The node has identified the user, so clients can't choose it, and all replicas agree. The calls of one session
     /// may have different users.

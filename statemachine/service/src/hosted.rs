@@ -70,10 +70,6 @@ fn describe(call: &str) -> &str {
 }
 
 impl<S: Service> Hosted<S> {
-    fn user_of(&self, entry: &Entry) -> Option<User> {
-        self.state.user_of(User::from(entry.user()?))
-    }
-
     /// Serialises the whole state except the SQL tables.
     fn write_fields(&self, write: &mut dyn FnMut(&[u8])) {
         // By this scope, `Accounts` knows whether the accounts are in tables.
@@ -116,9 +112,9 @@ impl<S: Service> Hosted<S> {
 
     /// Runs a request as one transaction, like [`Self::in_transaction`].
     fn run_request(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {
-        let (scope, user) = (self.tables.enter(entry), self.user_of(entry));
+        let scope = self.tables.enter(entry);
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
-        cx.user = user;
+        cx.identify(&self.state, entry.user().map(User::from));
         match requests::call(Target::Request(&mut self.state), &mut cx, request) {
             _ if cx.is_refused => return cx.output.reply(&cx.answer),
             Ok(()) => {
@@ -175,7 +171,7 @@ impl<S: Service> StateMachine for Hosted<S> {
         }
         let _scope = self.tables.enter_query(entry);
         let mut cx = Context::new(entry, output, None);
-        cx.user = self.user_of(entry);
+        cx.identify(&self.state, entry.user().map(User::from));
         match requests::call(Target::Query(&self.state), &mut cx, request) {
             Ok(()) if cx.knows_caller.get() => cx.output.reply(&cx.answer),
             Ok(()) => cx.output.reply_to_all(&cx.answer),

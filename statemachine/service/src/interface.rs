@@ -24,6 +24,8 @@ pub struct Interface {
     /// The `#[logged_in]` method, which receives the profile of each user who logs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     logged_in: Option<&'static str>,
+    /// Always true: a login secret is no user, and nodes call `logged_in` for bearer tokens too.
+    admission: bool,
     #[cfg(feature = "sql")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Value>,
@@ -90,6 +92,7 @@ impl Interface {
             webhooks: Vec::new(),
             routes: S::routes(),
             logged_in: None,
+            admission: true,
             #[cfg(feature = "sql")]
             tables: None,
             types: Map::new(),

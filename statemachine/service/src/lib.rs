@@ -72,7 +72,7 @@
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; without it, everybody may subscribe to all topics |
 //! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
 //! | `#[routes]` | gets each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`]: with `&self` for GET and HEAD, with `&mut self` for other verbs |
-//! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider; an `Err` refuses the login |
+//! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider, or sends its token; an `Err` refuses the user, and an [`Access`] limits what the user may do |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
 //!
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
@@ -138,7 +138,7 @@ pub use crate::{
     interface::Interface,
     saved::Saved,
     timers::TimerId,
-    user::{Profile, Source, User},
+    user::{Access, Profile, Source, User},
 };
 
 /// A service. `#[service]` implements this trait.
@@ -239,7 +239,7 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     /// Returns the application's user for a caller whom the node has identified. None if the application treats the
     /// caller as anonymous.
     fn user_of(&self, caller: User) -> Option<User> {
-        Some(caller)
+        (caller.source() != Source::Login).then_some(caller)
     }
 
     /// Called when a session was opened.

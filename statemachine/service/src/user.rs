@@ -4,6 +4,7 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::{Context, Service};
 
@@ -13,9 +14,9 @@ use crate::{Context, Service};
 /// |---|---|
 /// | the certificate of a client, or a token made from it | `certificate:CLUSTER#NAME` |
 /// | an OpenID Connect provider | `openid:ISSUER#SUBJECT` |
-/// | the login secret of a browser, of which modules see only a hash | `login:HASH` |
 /// | the application's own accounts | `account:#NUMBER`, or `account:NAME` |
 /// | the signature of a webhook | `webhook:SCHEME#METHOD` |
+/// | a login secret, which makes only a [visitor](Context::visitor) | `login:HASH` |
 ///
 /// Serde encodes a user as this name, so users can be the keys of a map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -30,7 +31,7 @@ pub enum Source<'a> {
     Certificate(&'a str),
     /// The OpenID Connect provider with this issuer.
     OpenId(&'a str),
-    /// A browser's login secret, which no authority vouches for: whoever holds the secret is the user.
+    /// A browser's login secret, which no authority vouches for. Only a [visitor](Context::visitor) has this source.
     Login,
     /// An account that the application manages itself.
     Account,
@@ -92,8 +93,8 @@ impl fmt::Display for User {
     }
 }
 
-/// What an OpenID Connect provider says about a user. A method marked `#[logged_in]` gets it at each login. The node's
-/// configuration decides what the provider is asked for.
+/// What an OpenID Connect provider says about a user. A method marked `#[logged_in]` gets it at each login, and for
+/// bearer tokens. The node's configuration decides what the provider is asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Profile {
@@ -105,9 +106,51 @@ pub struct Profile {
     pub is_email_verified: bool,
     /// The user's groups at the provider.
     pub groups: Vec<String>,
+    /// The user's values of the claims that the node's configuration lists in `claims`.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub claims: Map<String, Value>,
+    /// The scopes of the token that the caller has sent. None if a person has come from the provider's login page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scopes: Option<Vec<String>>,
 }
 
+/// What a login or token may do, as the result of the `#[logged_in]` method. Any other result gives full access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    /// All calls.
+    Full,
+    /// Only queries, subscriptions, and a route's GET and HEAD. Nodes reject all other calls.
+    ReadOnly,
+}
+
+/// The linker keeps these bytes only in a module that calls [`Context::visitor`]. `replicator module activate` looks for
+/// them, to recognise a source that still expects its visitors in [`Context::user`].
+static READS_VISITOR: [u8; 17] = *b"rsm-reads-visitor";
+
 impl Context<'_> {
+    /// Returns the name `login:HASH` of a caller with a login secret, which recognises the same browser again. Anybody
+    /// can make any number of secrets, so this is no proof that the caller is welcome: [`Context::user`] is.
+    #[must_use]
+    pub fn visitor(&self) -> Option<User> {
+        std::hint::black_box(&READS_VISITOR);
+        self.unmarked_visitor()
+    }
+
+    /// Like [`Context::visitor`], for the framework's own code, which must not link [`READS_VISITOR`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unmarked_visitor(&self) -> Option<User> {
+        self.knows_caller.set(true);
+        self.visitor.clone()
+    }
+
+    /// Derives the call's user and visitor from the `caller` whom the node has identified.
+    pub(crate) fn identify(&mut self, state: &impl Service, caller: Option<User>) {
+        self.visitor = caller.as_ref().filter(|caller| caller.0.starts_with("login:")).cloned();
+        self.user = caller.and_then(|caller| state.user_of(caller));
+    }
+
     /// Returns the profile for the `#[logged_in]` method, and makes the profile's owner the call's user. If the caller
     /// isn't a node, responds with an error and returns None.
     #[doc(hidden)]
@@ -117,7 +160,7 @@ impl Context<'_> {
             self.fail("only nodes call this method, when a user logs in");
             return None;
         };
-        self.user = state.user_of(owner);
+        self.identify(state, Some(owner));
         Some(profile)
     }
 }

@@ -29,6 +29,9 @@ export function createContext(timerNames, events) {
     get user() {
       return engine.user();
     },
+    get visitor() {
+      return engine.visitor();
+    },
     get caller() {
       return engine.caller();
     },

@@ -17,6 +17,7 @@
  * @property {(object: object, children?: object[]) => number} fingerprint
  * @property {(object: object) => boolean} isWeak Whether the object is a `WeakMap` or a `WeakSet`. src/variables.rs
  * @property {() => string | null} user src/context.rs, like all that follow.
+ * @property {() => string | null} visitor
  * @property {() => string | null} caller
  * @property {() => string} id
  * @property {(topic: string, json: string) => void} emit

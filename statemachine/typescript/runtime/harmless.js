@@ -11,7 +11,7 @@ const pick = (object, names) => names.split(" ").map((name) => Reflect.get(objec
 export const harmless = [
   refuse,
   Refusal,
-  ...pick(engine, "sql sqlList sqlJson sqlUnsafe user caller findAccount"),
+  ...pick(engine, "sql sqlList sqlJson sqlUnsafe user visitor caller findAccount"),
   ...pick(sql``, "one first all arrays run"),
   Function.prototype[Symbol.hasInstance],
   Date.now,

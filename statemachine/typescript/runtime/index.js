@@ -10,6 +10,7 @@ import { begin } from "./service.js";
 import { sqlError } from "./sql.js";
 import { changedVariables } from "./variables.js";
 
+export { readOnly } from "./admission.js";
 export { Cancelled, Refusal, SqlError, refuse } from "./errors.js";
 export { onAnswer, query, request, signal, timer, webhook } from "./functions.js";
 export { configuration, service } from "./service.js";

@@ -1,5 +1,6 @@
 // `service()`: checks the definition, describes it for clients, and passes it to the engine.
 
+import { declareLoggedIn } from "./admission.js";
 import { createContext } from "./context.js";
 import { engine } from "./engine.js";
 import { Refusal, checkName, checkOptions } from "./errors.js";
@@ -112,7 +113,7 @@ function calledFunctions({ methods, webhooks, topics, loggedIn, connected, disco
     const run = (cx, { topic }) => topics(/** @type {import("replicator").QueryContext} */ (cx), topic);
     functions.push([TOPICS, query({ topic: t.string }, t.boolean, run).doc("Whether the user may subscribe.")]);
   }
-  if (loggedIn) functions.push([LOGGED_IN, new Declaration("logged_in", {}, t.void, loggedIn)]);
+  if (loggedIn) functions.push([LOGGED_IN, declareLoggedIn(loggedIn)]);
   const twice = functions.find(([name], at) => functions.findIndex(([other]) => other === name) !== at);
   if (twice) throw new TypeError(`two of the service's methods and webhooks are named ${twice[0]}`);
   for (const [role, run] of Object.entries({ connected, disconnected })) {

@@ -27,6 +27,7 @@ pub(crate) fn install(native: &Value) {
         native,
         &[
             (c"user", |_| with_context(|cx| cx.user().as_ref().map(User::as_str).into())),
+            (c"visitor", |_| with_context(|cx| cx.unmarked_visitor().as_ref().map(User::as_str).into())),
             (c"caller", |_| with_context(|cx| cx.caller().as_deref().into())),
             (c"id", id),
             (c"emit", emit),
@@ -167,12 +168,15 @@ pub(crate) fn webhook_response(given: &Value) -> Result<std::result::Result<Resp
     Ok(if given.get("isRefused")?.is_true() { Err(response) } else { Ok(response) })
 }
 
+/// Converts a profile for `loggedIn`. `claims` and `scopes` are JSON, which runtime/admission.js parses.
 pub(crate) fn profile(profile: Profile) -> Value {
     object([
         ("name", profile.name.as_deref().into()),
         ("email", profile.email.as_deref().into()),
         ("isEmailVerified", profile.is_email_verified.into()),
         ("groups", Value::array(profile.groups.iter().map(|group| group.as_str().into()).collect())),
+        ("claims", json!(profile.claims).to_string().as_str().into()),
+        ("scopes", json!(profile.scopes).to_string().as_str().into()),
     ])
 }
 

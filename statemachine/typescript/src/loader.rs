@@ -44,6 +44,8 @@ thread_local! {
     static LOADING: RefCell<Option<Lines>> = const { RefCell::new(None) };
     /// The line of the last token that QuickJS has read.
     static LAST_LINE: Cell<c_int> = const { Cell::new(0) };
+    /// Whether one of the author's files contains `cx.visitor`.
+    pub(crate) static READS_VISITOR: Cell<bool> = const { Cell::new(false) };
 }
 
 // SAFETY, for all calls of QuickJS in this file: the context is valid, and QuickJS passes strings that end in a NUL.
@@ -53,6 +55,10 @@ pub(crate) fn install() {
 }
 
 pub(crate) fn register(module: Module) {
+    let is_authors = !module.name.starts_with(RUNTIME) && !module.name.contains("node_modules/");
+    if is_authors && ["cx.visitor", "ctx.visitor", "context.visitor"].iter().any(|read| module.source.contains(read)) {
+        READS_VISITOR.set(true);
+    }
     MODULES.with_borrow_mut(|modules| modules.insert(module.name.clone(), module));
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
     __private::{Conversion, no_method, no_query, prepare_bytes},
-    Accounts, Context, HttpRequest, Interface, Profile, Response, Saved, Service, User, Webhook,
+    Accounts, Context, HttpRequest, Interface, Profile, Response, Saved, Service, Source, User, Webhook,
     http::wire,
     sql,
 };
@@ -299,7 +299,7 @@ impl Service for Script {
     fn user_of(&self, caller: User) -> Option<User> {
         match &self.accounts {
             Some(accounts) => accounts.borrow().user_of(caller),
-            None => Some(caller),
+            None => (caller.source() != Source::Login).then_some(caller),
         }
     }
 

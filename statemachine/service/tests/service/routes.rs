@@ -58,8 +58,8 @@ fn password_and_token_open_the_door_and_stay_out_of_the_state() {
     assert_eq!(door.fetch(None, &post("/lock", "password=open+sesame")).body(), b"1");
     let key = String::from_utf8(door.fetch(None, &post("/key", "")).body().to_vec()).unwrap();
     let get = |target| HttpRequest::to_route("GET", target, "");
-    let opened = door.fetch(&User::from("login:1"), &get("/a%2Fb/c").with_header("Key", &key));
-    assert_eq!(opened.body(), br#"["a/b", "c"] Some(User("login:1"))"#);
+    let opened = door.fetch(&User::from("account:1"), &get("/a%2Fb/c").with_header("Key", &key));
+    assert_eq!(opened.body(), br#"["a/b", "c"] Some(User("account:1"))"#);
     let statuses = ["/?password=open+sesame", "/?password=open+barley"].map(|it| door.fetch(None, &get(it)).status);
     assert_eq!(statuses, [Some(200), Some(401)]);
     assert!(!door.state().tokens.contains(&key));

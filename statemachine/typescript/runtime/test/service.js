@@ -6,13 +6,14 @@ import { ask, startService, watch } from "./runner.js";
 
 /** @import { Definition, Json, Methods, Profile, SqlValue } from "replicator" */
 /** @import { Content, TestService } from "replicator/test" */
-/** @typedef {{ user?: string, session?: string }} Identity */
+/** @typedef {{ user?: string, session?: string, isReadOnly?: boolean }} Identity */
 
 /** An Ed25519 public key, in place of one that a browser derives from a password. */
 const PASSWORD_KEY = "5866666666666666666666666666666666666666666666666666666666666666";
 const UNITS_MS = { days: 86_400_000, hours: 3_600_000, minutes: 60_000, seconds: 1_000, ms: 1 };
 const ROWS_MAX = 1_000_000;
 const OK = '{"ok":';
+const READ_ONLY = "this login or token may only read";
 
 /** @type {WeakMap<object, Identity>} */
 const identities = new WeakMap();
@@ -39,7 +40,8 @@ export function start(definition, { config, time, recording } = {}) {
    * Returns the JSON of a call's result.
    * @type {(who: Identity, body: string, isQuery?: boolean) => Promise<string>}
    */
-  async function call(who, body, isQuery = false) {
+  async function call({ isReadOnly, ...who }, body, isQuery = false) {
+    if (isReadOnly && !isQuery) throw new Error(READ_ONLY);
     const answer = String(await act({ call: { ...who, body, is_query: isQuery } }));
     if (answer.startsWith(OK)) return answer.slice(OK.length, -1);
     const { error, invalid } = Object(t.json.parse(answer));
@@ -99,8 +101,8 @@ export function start(definition, { config, time, recording } = {}) {
     async logIn(user, { isEmailVerified = false, ...rest } = {}) {
       if (!user.startsWith("openid:")) throw new TypeError("logIn() takes a user such as openid:https://id.example#7");
       const body = JSON.stringify({ logged_in: { profile: { ...rest, is_email_verified: isEmailVerified } } });
-      if (definition.loggedIn) await call({ user: user.replace("openid:", "claims:") }, body);
-      return caller({ user });
+      const access = definition.loggedIn && (await call({ user: user.replace("openid:", "claims:") }, body));
+      return caller({ user, isReadOnly: access === '"read_only"' });
     },
 
     connect: async (other = {}) => caller({ ...identities.get(other), session: String(await act("connect")) }),
@@ -151,6 +153,8 @@ export function start(definition, { config, time, recording } = {}) {
     /** @type {TestService<Methods>["fetch"]} */
     async fetch(url, { caller = {}, ...options } = {}) {
       const request = new Request(url instanceof Request ? url : new URL(url, "http://localhost"), options);
+      const isWrite = request.method !== "GET" && request.method !== "HEAD";
+      if (isWrite && identities.get(caller)?.isReadOnly) return new Response(READ_ONLY, { status: 403 });
       const { origin, pathname: path, search } = new URL(request.url);
       const head = { verb: request.method, origin, path, query: search.slice(1), headers: [...request.headers] };
       const { status, headers, body } = await exchange(identities.get(caller)?.user, head, await request.bytes());

@@ -32,11 +32,11 @@ declare module "replicator/test" {
   export interface TestService<M extends Methods> {
     /** Calls methods without a user. */
     readonly anonymous: Caller<M>;
-    /** Calls methods as a user, such as `openid:https://id.example#7`. `ann` means `certificate:test#ann`. */
+    /** Calls methods as a user such as `account:Ann`, or a visitor such as `login:1`. `ann` is `certificate:test#ann`. */
     as(user: string): Caller<M>;
     /** Creates an account of the application, whose user is `account:NAME`, or `account:#1` for the first numbered one. */
     signUp(name: string): Promise<Caller<M>>;
-    /** Logs a user of an OpenID Connect provider in, which runs `loggedIn`. */
+    /** Logs a user of an OpenID Connect provider in, which runs `loggedIn`. With `scopes`, it is a token's user. */
     logIn(user: `openid:${string}`, profile?: Partial<Profile>): Promise<Caller<M>>;
     /** Opens a session for the caller's user, which runs `connected`. Other callers have none, as over HTTP. */
     connect(caller?: Caller<M>): Promise<Caller<M>>;

@@ -94,9 +94,18 @@ function readRun(workflow, id) {
 /** Returns the result of `cx.findRun`. @type {(workflow: Declaration, run: RunState | null) => object | null} */
 function describeRun(workflow, run) {
   if (!run) return null;
-  const { status, user, result } = run;
-  if (status === "done") return { status, user, result: resultOf(workflow, result) };
-  return status === "refused" ? { status, user, error: t.json.parse(`${result}`) } : { status, user };
+  const { status, result } = run;
+  const state = { status, ...starterOf(run) };
+  if (status === "done") return { ...state, result: resultOf(workflow, result) };
+  return status === "refused" ? { ...state, error: t.json.parse(`${result}`) } : state;
+}
+
+/**
+ * Returns who has started a run. Its column `user` has the visitor if there was no user.
+ * @type {(run: { user: string | null }) => { user: string | null, visitor?: string }}
+ */
+function starterOf({ user }) {
+  return user?.startsWith("login:") ? { user: null, visitor: user } : { user };
 }
 
 /** Journals the result as JSON, because a new version may give it another type.
@@ -110,7 +119,7 @@ function findFromRun(execution, workflow, id) {
 export function withRuns(plain) {
   const more = {
     /** @type {(workflow: Declaration, args: unknown, options?: StartOptions) => string} */
-    start: (workflow, args, options) => startAs(native.user(), workflow, args, options),
+    start: (workflow, args, options) => startAs(native.user() ?? native.visitor(), workflow, args, options),
     /** @type {(id: string, signal: Signal, value: unknown) => boolean} */
     signal: (id, signal, value) => sendSignal(id, asSignal(signal).name, signal.type.stringify(value)),
     cancelRun,
@@ -140,7 +149,8 @@ function propertiesOfRun(cx) {
   // Each wake-up makes a new `cx`, so its functions are made only when they are read.
   /** @type {Record<string, (execution: Execution) => unknown>} */
   const members = {
-    user: ({ run }) => run.user,
+    user: ({ run }) => starterOf(run).user,
+    visitor: ({ run }) => starterOf(run).visitor ?? null,
     caller: () => null,
     runId: ({ run }) => run.id,
     undo: (execution) => (/** @type {unknown} */ action) => execution.stopping.addCleanUp("cx.undo()", action),

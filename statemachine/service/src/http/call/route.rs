@@ -26,7 +26,7 @@ pub(super) fn run<S: Service>(
     cx.http = Some(Box::new(HttpCall { passwords, hashes, tokens, ..HttpCall::default() }));
     match target {
         Target::Query(state) => {
-            cx.user = login.and_then(|login| state.user_of(login));
+            cx.identify(state, login);
             cx.seed_query(&seed);
             let response = state.read_route(cx, request);
             cx.answer = match cx.http_call().need.take() {
@@ -40,7 +40,7 @@ pub(super) fn run<S: Service>(
             {
                 return Ok(());
             }
-            cx.user = login.and_then(|login| state.user_of(login));
+            cx.identify(&*state, login);
             let response = state.write_route(cx, request);
             match response.status {
                 Some(400..) if !cx.http_call().keeps_changes => {

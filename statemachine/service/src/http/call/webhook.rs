@@ -10,7 +10,8 @@ impl Context<'_> {
         let sender = self.login().filter(|user| matches!(user.source(), Source::Webhook(_)));
         let is_signed = sender.is_some_and(|sender| sender.subject() == method);
         if !is_signed {
-            self.user = None; // Any page can make a browser send a webhook with the login of its user.
+            // Any page can make a browser send a webhook with the login of its user.
+            (self.user, self.visitor) = (None, None);
         }
         if is_signed || may_be_unsigned {
             let request = self.http.as_mut().and_then(|call| call.webhook.take());
