@@ -259,6 +259,7 @@ declare module "replicator" {
     url: string;
     /** Default: POST with a body, else GET. */
     method?: string;
+    /** A POST or PATCH that may have arrived is repeated only if it has the header `Idempotency-Key`. */
     headers?: Record<string, string>;
     /** Parameters, which are encoded and appended to the URL. */
     query?: Record<string, string>;
@@ -268,8 +269,6 @@ declare module "replicator" {
     body?: string | Uint8Array;
     /** How long the cluster tries to get an answer. Default: ten minutes. */
     timeoutMs?: number;
-    /** Never repeats the request once it may have arrived. */
-    atMostOnce?: boolean;
     /** For each placeholder that you put into a computed text: its header, parameter or field, `:url` or `:body`. */
     secretsIn?: string[];
   }

@@ -299,22 +299,14 @@ impl<'a> Context<'a> {
     /// # Panics
     /// In a query, which can't change anything.
     #[track_caller]
-    pub(crate) fn begin_fetch(&mut self, request: Message, call: impl Later) -> TimerId {
+    pub(crate) fn begin_fetch(&mut self, mut request: Message, key: Option<String>, call: impl Later) -> TimerId {
         let timer = self.timers().await_answer(json(&call));
-        self.emit_fetch(request, timer);
+        let origin = self.ensure_origin(timer, Trigger::Answer(&request.encode()));
+        // A request from a timer gets a deterministic idempotency key, because timers run again after a restore from
+        // backup. For other calls, the node chooses the key.
+        request.complete(key.or_else(|| self.run.is_some().then(|| origin.key())));
+        self.output.fetch(u128::from(timer.number).to_le_bytes(), &request.encode());
         timer
-    }
-
-    /// Emits the HTTP request whose response `timer` waits for. A request from a timer gets a deterministic idempotency
-    /// key, because timers run again after a restore from backup. For other calls, the node chooses the key.
-    fn emit_fetch(&mut self, mut request: Message, timer: TimerId) {
-        let mut encoded = request.encode();
-        let origin = self.ensure_origin(timer, Trigger::Answer(&encoded));
-        if self.run.is_some() && request.needs_key() {
-            request.add_key(origin.key());
-            encoded = request.encode();
-        }
-        self.output.fetch(u128::from(timer.number).to_le_bytes(), &encoded);
     }
 
     /// Returns the [`Origin`] of a timer that this call has set, deriving it unless the timer already has an origin.

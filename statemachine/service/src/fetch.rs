@@ -35,7 +35,18 @@ pub struct Request {
     /// Where the author has declared secret placeholders, with one entry per placeholder: a header or field name,
     /// `:url` or `:body`.
     secret_places: Vec<String>,
+    /// The idempotency key that the cluster gave an earlier copy of this request.
+    earlier_key: Option<String>,
 }
+
+/// No type implements this trait, so that a call of `at_most_once` fails to compile, with the remedy.
+#[doc(hidden)]
+#[diagnostic::on_unimplemented(
+    message = "delete `.at_most_once()`: a POST or PATCH is now repeated only if you give it an `Idempotency-Key`",
+    label = "delete this call",
+    note = "docs/changelog.md has the step, under \"Requests to other servers\""
+)]
+pub trait AtMostOnce {}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Body {
@@ -52,8 +63,8 @@ impl Request {
     #[must_use]
     #[track_caller]
     pub fn new(method: &str, url: &str) -> Self {
-        let body = Body::Bytes(Vec::new());
-        let empty = Self { lines: Vec::new(), query: Vec::new(), body, content_type: None, secret_places: Vec::new() };
+        let (lines, query, body) = (Vec::new(), Vec::new(), Body::Bytes(Vec::new()));
+        let empty = Self { lines, query, body, content_type: None, secret_places: Vec::new(), earlier_key: None };
         let mut request = empty.with(":method", method);
         request.lines.push(Field { value: escaping::without_controls(url), ..Field::new(":url", url) });
         request
@@ -128,18 +139,28 @@ impl Request {
         Self { body, content_type: Some("application/x-www-form-urlencoded"), ..self }
     }
 
-    /// Sets how long the cluster keeps retrying after a missing response or a server error. Time spent queued behind
-    /// other requests doesn't count. Default: ten minutes.
+    /// Sets how long the cluster tries to get a response. Time spent queued behind other requests doesn't count.
+    /// Default: ten minutes.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         self.with(":timeout-ms", &timeout.as_millis().to_string())
     }
 
-    /// Never repeats the request once it may have arrived, even if the primary changes. This is for servers that ignore
-    /// `Idempotency-Key`. [`Answer::may_have_arrived`] tells after a failure whether it is safe to try again.
+    #[doc(hidden)]
     #[must_use]
-    pub fn at_most_once(self) -> Self {
-        self.with(":attempts", "at-most-once")
+    pub fn at_most_once(self) -> Self
+    where
+        for<'a> &'a Self: AtMostOnce,
+    {
+        self
+    }
+
+    /// Reuses the idempotency key that the cluster gave an earlier copy. Unlike a header that the author sets, this key
+    /// permits no retries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_earlier_key(self, earlier_key: Option<String>) -> Self {
+        Self { earlier_key, ..self }
     }
 
     /// Declares one secret placeholder in a raw or JSON body, like [`secrets_in`](Self::secrets_in).
@@ -170,20 +191,22 @@ impl Request {
 impl Context<'_> {
     /// Sends an HTTP request to another server, and runs the timer `call` with the response, an [`Answer`].
     ///
-    /// The request is sent after this call has succeeded: if the call is rolled back, nothing is sent. The cluster
-    /// retries until it gets a response or the request times out. So a server may get it several times, with the same
-    /// `Idempotency-Key`, unless it is sent [at most once](Request::at_most_once). The timer is called once. The node's
-    /// configuration must allow the host.
+    /// The request is sent after this call has succeeded: if the call is rolled back, nothing is sent. The timer is
+    /// called once. The node's configuration must allow the host.
+    ///
+    /// The cluster retries until it gets a response or the request times out. But a POST or PATCH that
+    /// [may have arrived](Answer::may_have_arrived) is retried only if you have set the header `Idempotency-Key`.
     ///
     /// # Panics
     /// In a query, which can't change anything.
     #[track_caller]
-    pub fn fetch(&mut self, request: Request, call: impl Later) -> TimerId {
+    pub fn fetch(&mut self, mut request: Request, call: impl Later) -> TimerId {
+        let earlier_key = request.earlier_key.take();
         let (message, warning) = request.escape();
         if let Some(warning) = warning {
             self.log(&warning);
         }
-        self.begin_fetch(message, call)
+        self.begin_fetch(message, earlier_key, call)
     }
 }
 

@@ -12,7 +12,7 @@ import { t } from "./types.js";
 /** @typedef {import("replicator").WebhookResponse} WebhookResponse */
 /** @typedef {[string, string][]} Pairs */
 
-const FETCH_OPTIONS = "url method headers query json form body timeoutMs atMostOnce secretsIn".split(" ");
+const FETCH_OPTIONS = "url method headers query json form body timeoutMs secretsIn".split(" ");
 const CONNECTION_HEADERS = "connection content-length keep-alive te trailer transfer-encoding upgrade".split(" ");
 const HEADERS_MAX = 100;
 

@@ -27,7 +27,12 @@ pub(crate) fn request(given: &Value) -> Result<Request> {
     for place in given.get("secretsIn")?.elements()? {
         request = request.secrets_in(&place.to_text()?);
     }
-    Ok(if given.get("atMostOnce")?.is_true() { request.at_most_once() } else { request })
+    let earlier_key = given.get("earlierKey")?;
+    Ok(request.with_earlier_key(if earlier_key.is_nullish() {
+        None
+    } else {
+        Some(earlier_key.to_text()?.into_owned())
+    }))
 }
 
 fn with_body(request: Request, given: &Value) -> Result<Request> {

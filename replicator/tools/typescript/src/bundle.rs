@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, path::Path};
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde_json::{Value, json};
-use statemachine_wire::compiler::{Import, ImportKind};
+use statemachine_wire::compiler::{Import, ImportKind, Script};
 
 pub(crate) use self::missing::explain_missing;
 use self::{
@@ -30,6 +30,8 @@ const BUILT_IN: [(&str, &str); 3] =
     [("replicator", INDEX), ("replicator/workflows", workflows::MODULE), (FOR_TESTS, "replicator:/test/index.js")];
 const INDEX: &str = "replicator:/index.js";
 const FOR_TESTS: &str = "replicator/test";
+const NO_AT_MOST_ONCE: &str = "delete `atMostOnce`: a POST or PATCH is now repeated only if you give it an \
+    `Idempotency-Key`. docs/changelog.md has the step, under \"Requests to other servers\"";
 
 #[derive(Debug, Default)]
 pub(crate) struct Bundle {
@@ -102,6 +104,9 @@ impl Bundle {
             if let Some(line) = script.location_line {
                 bail!("{name}:{line}: import.meta has no path or URL, as a service has no files; import JSON instead");
             }
+            if let Some(line) = line_of_word(script, "atMostOnce") {
+                bail!("{name}:{line}: {NO_AT_MOST_ONCE}");
+            }
             let found = script.statements.iter();
             let at = |line| format!("{name}:{line}");
             self.statements.extend(found.map(|one| json!({ "sql": one.sql, "rows": one.rows, "at": at(one.line) })));
@@ -156,4 +161,13 @@ impl Bundle {
         let name = format!("{}?{}", file.name, if is_like_node { "node" } else { "import" });
         (name.clone(), self.facades.entry(name).or_insert_with(|| Facade::new(&file.name, is_like_node)))
     }
+}
+
+/// Returns the source line on which `word` first occurs in the compiled code, unless it is part of a longer name.
+fn line_of_word(script: &Script, word: &str) -> Option<usize> {
+    let (code, is_in_name) = (&script.code, |c: char| c.is_alphanumeric() || matches!(c, '_' | '$'));
+    let is_whole = |at: &usize| !code[..*at].ends_with(is_in_name) && !code[at + word.len()..].starts_with(is_in_name);
+    let at = code.match_indices(word).map(|(at, _)| at).find(is_whole)?;
+    let mapped = script.lines.iter().take_while(|(offset, _)| *offset <= at).last();
+    Some(mapped.map_or_else(|| 1 + code[..at].matches('\n').count(), |(_, line)| *line))
 }

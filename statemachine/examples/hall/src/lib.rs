@@ -116,7 +116,9 @@ impl Hall {
             cx.cancel(timer);
         }
         if let Some(url) = &self.ticket_url {
-            let ticket = Request::post(url).json(&Ticket { seat: &seat, name: &booking.name });
+            // The server recognises a repeated request by its key, so the cluster may retry.
+            let ticket = Request::post(url).header("idempotency-key", &cx.id());
+            let ticket = ticket.json(&Ticket { seat: &seat, name: &booking.name });
             // Enable the URL's `{secret:…}` placeholders. That is safe only because the operator, not a user, has
             // supplied the URL.
             let ticket = url.matches("{secret:").fold(ticket, |ticket, _| ticket.secrets_in(":url"));

@@ -165,7 +165,8 @@ impl Shop {
     /// Asks Stripe for a page on which an order can be paid. `payment_page` returns it a moment later.
     fn check_out(&mut self, cx: &mut Context, order: u64) -> Result<(), Refusal> {
         let unpaid = order_with_status(order, Status::Placed)?;
-        cx.fetch(self.settings.checkout_request(&unpaid), Timer::CheckedOut { order });
+        let request = self.settings.checkout_request(&unpaid, &cx.id());
+        cx.fetch(request, Timer::CheckedOut { order });
         Ok(())
     }
 

@@ -134,7 +134,8 @@ impl Shop {
         if unpaid.status != Status::Placed {
             return Err(Refusal::WrongStatus);
         }
-        cx.fetch(self.settings.checkout_request(unpaid), Timer::CheckedOut { order });
+        let request = self.settings.checkout_request(unpaid, &cx.id());
+        cx.fetch(request, Timer::CheckedOut { order });
         Ok(())
     }
 

@@ -31,11 +31,11 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Builds the request that creates a Stripe Checkout page for `order`. Stripe deduplicates retries.
-    pub(crate) fn checkout_request(&self, order: &Order) -> Request {
+    /// Builds the request that creates a Stripe Checkout page for `order`. Stripe deduplicates retries by `key`.
+    pub(crate) fn checkout_request(&self, order: &Order, key: &str) -> Request {
         let (id, cents) = (order.id.to_string(), order.total_cents.to_string());
         let request = Request::post(&format!("{}/v1/checkout/sessions", self.stripe_url));
-        request.header("authorization", "Bearer {secret:stripe}").form(&[
+        request.header("authorization", "Bearer {secret:stripe}").header("idempotency-key", key).form(&[
             ("mode", "payment"),
             ("client_reference_id", &id),
             ("success_url", &self.thanks_url),
@@ -46,8 +46,8 @@ impl Settings {
         ])
     }
 
-    /// Builds the SendGrid request that mails a receipt. Sent at most once, because SendGrid doesn't deduplicate
-    /// retries.
+    /// Builds the SendGrid request that mails a receipt. It has no idempotency key, because SendGrid doesn't
+    /// deduplicate retries.
     pub(crate) fn receipt_request(&self, order: &Order, customer: &Customer) -> Request {
         let text = format!("Dear {}, we have received {}.", customer.name, price(order.total_cents));
         let mail = json!({
@@ -57,7 +57,7 @@ impl Settings {
             "content": [{ "type": "text/plain", "value": text }],
         });
         let request = Request::post(&format!("{}/v3/mail/send", self.sendgrid_url));
-        request.header("authorization", "Bearer {secret:sendgrid}").json(&mail).at_most_once()
+        request.header("authorization", "Bearer {secret:sendgrid}").json(&mail)
     }
 }
 

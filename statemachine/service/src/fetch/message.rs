@@ -4,6 +4,8 @@ use serde::de::DeserializeOwned;
 
 /// The header by which a server deduplicates retries of a request.
 const KEY_HEADER: &str = "idempotency-key";
+/// The methods that have the same effect however often a server gets the request (RFC 9110, 9.2.2).
+const IDEMPOTENT_METHODS: [&str; 6] = ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"];
 
 /// The response to a [`Request`](super::Request), or the reason why there is none. The timer passed to
 /// [`Context::fetch`](crate::Context::fetch) receives it after the context, as `answer: &Answer`.
@@ -108,14 +110,19 @@ impl Message {
         self.lines.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the node would add an idempotency key to this request.
-    pub(crate) fn needs_key(&self) -> bool {
-        !matches!(self.get(":method"), None | Some("GET" | "HEAD"))
-            && !self.lines.iter().any(|(name, _)| name.eq_ignore_ascii_case(KEY_HEADER))
-    }
-
-    pub(crate) fn add_key(&mut self, key: String) {
-        self.lines.push((KEY_HEADER.to_owned(), key));
+    /// Completes a request as the author wrote it. Forbids retries once it may have arrived, unless its method or the
+    /// author's idempotency key makes them safe. Then adds `default_key`, if the request changes something and has no key.
+    ///
+    /// Only the author knows whether the server honours keys, so `default_key` permits no retries.
+    pub(crate) fn complete(&mut self, default_key: Option<String>) {
+        let Some(method) = self.get(":method") else { return };
+        let (is_read, is_idempotent) = (matches!(method, "GET" | "HEAD"), IDEMPOTENT_METHODS.contains(&method));
+        let own_key = self.lines.iter().find(|(name, _)| name.eq_ignore_ascii_case(KEY_HEADER)).map(|(_, key)| key);
+        let needs_key = !is_read && own_key.is_none();
+        if !is_idempotent && own_key.is_none_or(|key| key.trim().is_empty()) {
+            self.lines.push((":attempts".to_owned(), "at-most-once".to_owned()));
+        }
+        self.lines.extend(default_key.filter(|_| needs_key).map(|key| (KEY_HEADER.to_owned(), key)));
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -152,6 +159,23 @@ mod tests {
         assert_eq!(answer(":status: 404\n\nno").success().unwrap_err(), "the server answered 404: no");
         assert_eq!(answer(":error: too late\n\n").success().unwrap_err(), "too late");
         assert!(answer("").success().is_err());
+    }
+
+    #[test]
+    fn only_the_method_or_the_authors_key_permits_retries() {
+        for (head, may_repeat) in [
+            (":method: POST", false),
+            (":method: PATCH", false),
+            (":method: MOVE", false),
+            (":method: POST\nidempotency-key:  ", false),
+            (":method: POST\nIdempotency-Key: mine", true),
+            (":method: PUT", true),
+            (":method: GET", true),
+        ] {
+            let mut request = Message::parse(head.as_bytes());
+            request.complete(Some("default".to_owned()));
+            assert_eq!(request.get(":attempts").is_none(), may_repeat, "{head}");
+        }
     }
 
     #[test]

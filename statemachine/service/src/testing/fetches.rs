@@ -39,7 +39,7 @@ impl Fetch {
         self.request.get(name)
     }
 
-    /// Whether the request is sent [at most once](crate::Request::at_most_once).
+    /// Whether the cluster doesn't retry the request once it may have arrived, as for a POST without an idempotency key.
     #[must_use]
     pub fn is_at_most_once(&self) -> bool {
         self.request.get(":attempts").is_some()

@@ -59,8 +59,7 @@ impl Hall {
         self.paid.insert(seat.clone());
         let mail = Request::post("https://mail.example/send")
             .header("authorization", "Bearer {secret:mail}")
-            .json(&json!({ "to": to, "text": format!("Your seat is {seat}.") }))
-            .at_most_once();
+            .json(&json!({ "to": to, "text": format!("Your seat is {seat}.") }));
         cx.fetch(mail, Timer::Mailed { seat });
     }
 

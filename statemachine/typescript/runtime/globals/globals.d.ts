@@ -173,9 +173,8 @@ interface RequestInit {
   body?: BodyInit | null;
   /** Once the request has begun, this aborts only GET and HEAD. */
   signal?: AbortSignal | null;
-  /** As for `cx.fetch`, like the next two. */
+  /** As for `cx.fetch`, like `secretsIn`. */
   timeoutMs?: number;
-  atMostOnce?: boolean;
   secretsIn?: string[];
 }
 

@@ -19,6 +19,13 @@ export const isFailure = (answer) => (answer.status ?? 400) >= 400 && !isWithdra
 export const isHarmlessFailure = (answer, isRead) =>
   isFailure(answer) && (isRead || !hadEffect(answer)) && !answer.error?.startsWith("an operator");
 
+/**
+ * Whether the server certainly hasn't executed a request. Other errors from 400 on may follow a part of the work.
+ * @type {(answer: Answer) => boolean}
+ */
+export const isTurnedAway = ({ status, mayHaveArrived }) =>
+  status ? [401, 403, 408, 425, 429].includes(status) : !mayHaveArrived;
+
 /** Whether the cluster has dropped a request after `native.withdraw`. @type {(answer: Answer) => boolean} */
 export const isWithdrawn = ({ error, mayHaveArrived }) => !mayHaveArrived && error?.split(";", 1)[0] === "withdrawn";
 

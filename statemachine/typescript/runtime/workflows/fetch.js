@@ -5,12 +5,12 @@
 // request with an `Idempotency-Key` is sent again, for as long as payment providers remember such keys.
 //
 // A step that fails after an answer without effect, such as 401, would fail with that answer for ever. So its request
-// is sent again too.
+// is sent again too. A POST or PATCH without a key is sent again only if the server certainly hasn't executed it.
 
 import { setReceived } from "../globals/web/headers.js";
 import { Request, Response, contentOf, signalOf } from "../globals/web/messages.js";
 import { completeRequest } from "../http.js";
-import { hadEffect, isHarmlessFailure, isWithdrawn, leavesDoubt } from "./answers.js";
+import { hadEffect, isHarmlessFailure, isTurnedAway, isWithdrawn, leavesDoubt } from "./answers.js";
 import { wakeCall } from "./execution.js";
 import { native } from "./native.js";
 import { unpack } from "./values.js";
@@ -23,7 +23,7 @@ import { unpack } from "./values.js";
 const OWN_HEADERS = "accept-encoding connection content-length expect host te trailer transfer-encoding upgrade".split(
   " ",
 );
-const OWN_OPTIONS = new Map(["timeoutMs", "atMostOnce", "secretsIn"].map((name) => [name.toLowerCase(), name]));
+const OWN_OPTIONS = new Map(["timeoutMs", "secretsIn"].map((name) => [name.toLowerCase(), name]));
 const KEY = "idempotency-key";
 const DOUBT_MAX_MS = 23 * 3_600_000;
 const TOO_LATE = "the result is unknown after 23 hours, and the server may have forgotten the idempotency key";
@@ -75,14 +75,14 @@ function begin(execution, request, resolve, reject) {
   // A later version of the library may choose another key, but a repetition must have the first one.
   const key = headers.has(KEY) && execution.call(KEY, hash, () => headers.get(KEY));
   if (key) headers.set(KEY, key);
-  /** @type {(call: string, firstKey?: string) => string} */
-  const send = (call, firstKey) => {
-    if (firstKey) headers.set(KEY, firstKey);
+  /** @type {(call: string, earlierKey?: string) => string} */
+  const send = (call, earlierKey) => {
     const sent = Object.fromEntries([...headers].filter((header) => !OWN_HEADERS.includes(header[0])));
-    return native.fetch(completeRequest({ ...settings, url, method, headers: sent, body }), call);
+    return native.fetch({ ...completeRequest({ ...settings, url, method, headers: sent, body }), earlierKey }, call);
   };
   const isRead = method === "GET" || method === "HEAD";
-  const mayRepeat = key && !settings.atMostOnce && settings.timeoutMs === undefined;
+  const isIdempotent = key || isRead || method === "PUT" || method === "DELETE";
+  const mayRepeat = key && settings.timeoutMs === undefined;
   // A library's own attempts share the time of the first.
   const firstSent = (key && execution.doubts.get(key)) || Date.now();
   if (Date.now() - firstSent >= DOUBT_MAX_MS) throw Object.assign(new TypeError(TOO_LATE), { mayHaveArrived: true });
@@ -114,7 +114,7 @@ function begin(execution, request, resolve, reject) {
       }
       // Each copy waits for one more failure than the last. So the pause doubles, and the run is listed as failing.
       const isDue = failures >= Math.min((stored.resent ?? 0) + 1, FAILURES_MAX);
-      const isSafe = !(settings.atMostOnce && answer.mayHaveArrived) && !(isRepeated && (hasChanged || isTooLate));
+      const isSafe = isRepeated ? isIdempotent && !hasChanged && !isTooLate : isIdempotent || isTurnedAway(answer);
       if (!isDue || !isSafe || !isHarmlessFailure(answer, isRead) || !execution.stopping.resendsRequests)
         return { value: answer };
       execution.warn(`sends ${wait.label} again, as its step has failed after ${answer.status ?? answer.error}`);

@@ -35,7 +35,6 @@ const pay = request({ seat: t.string, to: t.string }, (cx, { seat, to }) => {
     url: "https://mail.example/send",
     headers: { authorization: "Bearer {secret:mail}" },
     json: { to, text: `Your seat is ${seat}.` },
-    atMostOnce: true,
   };
   cx.fetch(mail, mailed, { seat });
 });

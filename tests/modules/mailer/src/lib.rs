@@ -21,14 +21,15 @@ struct Mail<'a> {
 
 #[service(app = "mailer", schema = 1)]
 impl Mailer {
-    /// Sends `count` mails with a user's `text`. Those with even numbers are sent at most once.
+    /// Sends `count` mails with a user's `text`. Only those with odd numbers have an idempotency key.
     fn send(&mut self, cx: &mut Context, url: String, count: u32, text: String) {
         for number in 0..count {
             let mail = Request::post(&url)
                 .query(&[("key", "{secret:mail}"), ("token", &text)])
                 .json(&Mail { number, key: "{secret:mail}", text: &text })
                 .timeout(Duration::from_secs(30));
-            cx.fetch(if number.is_multiple_of(2) { mail.at_most_once() } else { mail }, Timer::Sent { number });
+            let mail = if number.is_multiple_of(2) { mail } else { mail.header("idempotency-key", &cx.id()) };
+            cx.fetch(mail, Timer::Sent { number });
         }
     }
 

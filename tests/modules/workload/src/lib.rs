@@ -118,7 +118,8 @@ impl Workload {
                 cx.after(Duration::from_millis(delay_ms.into()), Timer::Fire { id, due_ms, ending });
             }
             Some(Sequel::Fetch { url }) => {
-                cx.fetch(Request::post(&url).timeout(FETCH_MAX), Timer::TakeAnswer { id });
+                let request = Request::post(&url).header("idempotency-key", &id.to_string());
+                cx.fetch(request.timeout(FETCH_MAX), Timer::TakeAnswer { id });
             }
             None => {}
         }

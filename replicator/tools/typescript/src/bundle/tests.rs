@@ -363,3 +363,12 @@ fn wait_for_in_a_combinator_is_rejected_unless_it_may_be_alone() {
         assert_eq!(check("async (cx) =>", body), Ok(vec![]), "{body}");
     }
 }
+
+#[test]
+fn removed_option_of_requests_fails_with_its_line_and_remedy() {
+    let harmless = "// atMostOnce\nexport const atMostOnceADay = 1;\n";
+    assert!(Files::new(&[("app/app.ts", harmless)]).collect().is_ok());
+    let source = format!("{harmless}export const mail = {{\n  url: 'https://a.example',\n  atMostOnce: true,\n}};");
+    let error = Files::new(&[("app/app.ts", &source)]).collect().unwrap_err().to_string();
+    assert!(error.starts_with("app.ts:5: delete `atMostOnce`"), "{error}");
+}

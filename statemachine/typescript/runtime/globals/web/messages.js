@@ -6,7 +6,7 @@ import { AbortSignal } from "./events.js";
 import { Blob, FormData, bytesOf, decodeMultipart, encodeMultipart } from "./forms.js";
 import { Headers, setReceived } from "./headers.js";
 
-/** @typedef {{timeoutMs?: number, atMostOnce?: boolean, secretsIn?: string[]}} Settings */
+/** @typedef {{timeoutMs?: number, secretsIn?: string[]}} Settings */
 /**
  * @typedef {Settings & {method?: string, headers?: unknown, body?: unknown, signal?: AbortSignal, redirect?: string,
  *   credentials?: string}} RequestOptions
@@ -186,9 +186,9 @@ export class Request extends Message {
     /** Has no effect, as a node keeps no cookies. @type {string} */
     this.credentials = credentials;
     this.#signal = signal ?? model?.signal;
-    const { timeoutMs, atMostOnce, secretsIn } = model ? { ...model.settings, ...options } : (options ?? {});
+    const { timeoutMs, secretsIn } = model ? { ...model.settings, ...options } : (options ?? {});
     /** @type {Settings} */
-    this.settings = { timeoutMs, atMostOnce, secretsIn };
+    this.settings = { timeoutMs, secretsIn };
     if (contentOf(this) !== null && (this.method === "GET" || this.method === "HEAD"))
       throw new TypeError("GET and HEAD can't have a body");
   }

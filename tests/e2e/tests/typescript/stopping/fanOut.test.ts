@@ -58,9 +58,9 @@ test("a rejected request is sent again with its key, after pauses that double", 
   expect([(await service.fetches())[0].url, await ann.notes()]).toEqual(["https://a.example/ship", []]);
 });
 
-for (const [text, status] of Object.entries({ plain: 200, failed: 501, once: 401 })) {
-  test(`a failing step repeats no request that may have had an effect, or is sent at most once: ${text}`, async () => {
-    const { service, requests } = await begun("throwing", text);
+for (const status of [200, 400, 501, 504]) {
+  test(`a failing step repeats no request that may have had an effect: ${status}`, async () => {
+    const { service, requests } = await begun("throwing");
     await expect(requests[0].answer({ status })).rejects.toThrow("a bug");
     for (let hour = 0; hour < 5; hour++) await service.advance({ hours: 1 }).catch(String);
     expect(await service.fetches()).toEqual([]);

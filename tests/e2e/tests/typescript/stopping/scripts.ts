@@ -22,7 +22,7 @@ export const mistakes: Record<string, (cx: WorkflowContext) => unknown> = {
   "there is no cx.isCancelled": (cx) => cx.isCancelled,
   "a workflow is no timer": (cx) => cx.every(1, scripted, {}),
   'the run "it" hasn\'t ended': (cx) => child(cx, "paying", "", { id: "it" }),
-  "no option atmostOnce": () => fetch(SERVER, { atmostOnce: true }).catch(String),
+  "no option timeoutms": () => fetch(SERVER, { timeoutms: 1 }).catch(String),
   "Nothing awaits this branch": (cx) => [cx.sleep(0).then(() => refuse("fraud")), cx.sleep(1)][1],
   "a clean-up has failed: Refusal": (cx) => cx.atEnd(() => refuse("no")),
   "a clean-up waits for the stopped code"(cx) {
@@ -71,8 +71,8 @@ const scripts: Record<string, (cx: WorkflowContext, text: string) => unknown> = 
     cx.undo(() => note("undone"));
     await cx.sleep(MINUTE_MS);
   },
-  async throwing(cx, way) {
-    await fetch(SERVER, { method: "POST", atMostOnce: way === "once" });
+  async throwing() {
+    await fetch(SERVER, { method: "POST" });
     throw new Error("a bug");
   },
   deaf: () => post("mail"),
