@@ -389,6 +389,8 @@ declare module "replicator" {
     tokens?: string[];
     /** Names of the other cookies that `fetch` gets. They are logged, apart from the tokens of `newToken`. */
     cookies?: string[];
+    /** Prefixes that take only requests with a signature, which the nodes check by a `[[webhook]]` with this `path`. */
+    signed?: string[];
   }
 
   /** What an OpenID Connect provider says about a user. */

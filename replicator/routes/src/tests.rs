@@ -12,7 +12,7 @@ const FORM: &str = "multipart/form-data; boundary=\"b\"";
 fn settings() -> RouteSettings {
     let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let (passwords, tokens) = (list(&["password", "again"]), list(&["authorization", "sid"]));
-    RouteSettings { paths: list(&["/api/"]), passwords, tokens, cookies: list(&["language"]) }
+    RouteSettings { paths: list(&["/api/"]), passwords, tokens, cookies: list(&["language"]), signed: Vec::new() }
 }
 
 fn begin<'a>(

@@ -171,28 +171,11 @@ impl<'a> Credentials<'a> {
         text.match_indices('.').take_while(|_| self.includes_tokens).filter_map(|(dot, _)| token_at(dot)).collect()
     }
 
-    /// Returns `headers` without cookies, `Proxy-Authorization` and headers that contain a credential. For methods that
-    /// receive the raw request.
+    /// Returns `headers` without cookies, `Proxy-Authorization` and headers that contain a credential.
     pub(crate) fn remove_from(&self, headers: &HeaderMap) -> HeaderMap {
         let lines = headers.iter().filter(|(name, _)| *name != COOKIE && *name != PROXY_AUTHORIZATION);
         let lines = lines.filter(|(name, value)| !self.is_in_header(name, value));
         lines.map(|(name, value)| (name.clone(), value.clone())).collect()
-    }
-
-    /// Returns `headers` with credential-bearing values emptied, for methods that take headers as arguments and may
-    /// require them. Removes login cookies, but keeps other applications' cookies.
-    pub(crate) fn empty_in(&self, headers: &HeaderMap) -> HeaderMap {
-        let mut headers = headers.clone();
-        for (name, value) in &mut headers {
-            if name == COOKIE && cookies(value).any(has_node_cookie) {
-                let others: Vec<_> = cookies(value).filter(|part| !has_node_cookie(part)).collect();
-                *value = HeaderValue::from_bytes(&others.join(&b"; "[..])).expect("the bytes come from a header");
-            }
-            if self.is_in_header(name, value) {
-                *value = HeaderValue::from_static("");
-            }
-        }
-        headers
     }
 
     /// Returns the names of the headers, other than `Cookie`, that contain a credential.

@@ -120,6 +120,7 @@ impl<S: Service> Hosted<S> {
             Ok(()) => {
                 cx.output.reply(&cx.answer);
                 let (keyed, answer) = (cx.keyed, cx.stored_answer.unwrap_or(cx.answer));
+                let keyed = keyed.map(|keyed| keyed.follow_login(|login| self.state.user_of(login)));
                 self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
             }
             Err(why) if cx.answer.is_empty() => cx.output.reply(json(&One("invalid", &why)).as_bytes()),

@@ -1,21 +1,33 @@
 //! Stores responses by idempotency key, so that a retried call is executed only once. For clients without a session.
 //!
-//! Each user has a separate key namespace, and all anonymous callers share one. Anonymous callers can't evict the
-//! responses of users authenticated by a certificate or provider.
+//! Each user has a separate key namespace, and all anonymous callers share one. A key is never forgotten early: if its
+//! response is evicted for lack of space, the key stays among the [`SpentKeys`], and a retry is rejected. If those are
+//! full too, calls with new keys are rejected.
 
 mod ring;
 mod saving;
+mod spent;
 
 use std::borrow::Cow;
 
 use serde::Deserialize;
 use statemachine::TopicId;
 
-use self::ring::{Record, Ring};
-use crate::{Source, User};
+use self::{
+    ring::{Record, Ring},
+    spent::SpentKeys,
+};
+use crate::{
+    Source, User,
+    http::wire::{KEY_SPENT, KEYS_FULL},
+};
 
-/// How long a response is stored under its idempotency key: one day.
+/// How long a key holds, and the longest time for which its response is stored: one day.
 const RETENTION_US: i64 = 24 * 3_600 * 1_000_000;
+/// The prefix of the keys that generated clients make up. Clients send such a key for at most two minutes.
+const AUTOMATIC_PREFIX: &[u8] = b"$auto:";
+/// How long a key with [`AUTOMATIC_PREFIX`] holds at least: five minutes.
+const AUTOMATIC_RETENTION_US: i64 = 5 * 60 * 1_000_000;
 /// Maximum number of responses in one store.
 const ANSWERS_MAX: usize = 100_000;
 /// Approximate maximum size of the keys and responses in one store.
@@ -36,17 +48,91 @@ const USER_SEPARATOR: u8 = 0;
 #[serde(from = "saving::SavedAnswers")]
 pub(crate) struct StoredAnswers {
     ring: Ring,
-    /// A separate store, with its own limits, for users authenticated by a certificate or provider. Anybody can create
-    /// anonymous and `login:` users at will, and so evict responses from the main store.
+    /// The keys that were evicted from `ring` before they expired, indexed by [`KeyKind`]. Each kind has its own limit.
+    spent: [SpentKeys; 2],
+    /// A separate store, with its own limits, for accounts and for users authenticated by a certificate or provider.
+    /// Anybody can create anonymous and `login:` users at will, and so fill the main store.
     vouched: Option<Box<StoredAnswers>>,
+}
+
+#[derive(Clone, Copy)]
+enum KeyKind {
+    Chosen,
+    Automatic,
+}
+
+impl KeyKind {
+    /// Returns the kind of a key, which may begin with its owner.
+    fn of(key: &[u8]) -> Self {
+        let key = key.rsplit(|byte| *byte == USER_SEPARATOR).next().unwrap_or_default();
+        if key.starts_with(AUTOMATIC_PREFIX) { Self::Automatic } else { Self::Chosen }
+    }
+
+    fn retention_us(self) -> i64 {
+        match self {
+            Self::Chosen => RETENTION_US,
+            Self::Automatic => AUTOMATIC_RETENTION_US,
+        }
+    }
+}
+
+/// The sender of a call with an idempotency key.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Sender<'a> {
+    /// The user as authenticated by the node.
+    pub(crate) login: Option<&'a User>,
+    /// The application's user for `login`, as in `cx.user`.
+    pub(crate) user: Option<&'a User>,
+    /// For a route, the [scope](crate::http::wire::Once::scope) of the caller's tokens.
+    pub(crate) scope: Option<&'a str>,
+}
+
+/// A key within the namespace of its owner.
+#[derive(Debug)]
+struct OwnedKey {
+    bytes: Vec<u8>,
+    is_vouched: bool,
+}
+
+impl OwnedKey {
+    fn new(owner: Option<&User>, scope: Option<&str>, key: &str) -> Self {
+        let (name, separator) = (owner.map(User::as_str), char::from(USER_SEPARATOR));
+        let text = match (name, scope) {
+            (_, Some(scope)) => format!("{}#{scope}{separator}{key}", name.unwrap_or("login:")),
+            (Some(name), None) => format!("{name}{separator}{key}"),
+            (None, None) => key.to_owned(),
+        };
+        Self { bytes: text.into_bytes(), is_vouched: owner.is_some_and(|owner| owner.source() != Source::Login) }
+    }
 }
 
 /// A call with a new idempotency key, whose response will be stored.
 #[derive(Debug)]
 pub(crate) struct Keyed {
-    key: Vec<u8>,
+    of_login: OwnedKey,
+    /// Set if the caller is logged in to an account, which then owns the key.
+    of_account: Option<AccountKey>,
     request: [u8; 16],
-    is_vouched: bool,
+}
+
+#[derive(Debug)]
+struct AccountKey {
+    key: OwnedKey,
+    account: User,
+    login: User,
+}
+
+impl Keyed {
+    /// Gives the key to the login if the call has taken the login out of its account, as a logout does. A retry then
+    /// comes without that account, and must still find the response. `user_of` resolves a login after the call.
+    pub(crate) fn follow_login(mut self, user_of: impl FnOnce(User) -> Option<User>) -> Self {
+        self.of_account.take_if(|owner| user_of(owner.login.clone()).as_ref() != Some(&owner.account));
+        self
+    }
+
+    fn key(&self) -> &OwnedKey {
+        self.of_account.as_ref().map_or(&self.of_login, |owner| &owner.key)
+    }
 }
 
 /// `Ok` with the stored response for a key, or `Err` with the data that [`StoredAnswers::end`] needs to store a
@@ -54,30 +140,50 @@ pub(crate) struct Keyed {
 type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
 
 impl StoredAnswers {
-    /// Looks up the stored response for `key` in the namespace of `user`.
+    /// Looks up the stored response for `key` in the namespace of `sender`.
     ///
     /// # Errors
-    /// If the key is invalid, or was used for another request.
-    pub(crate) fn begin(&self, key: &str, user: Option<&User>, request: &[u8]) -> Result<Lookup<'_>, String> {
+    /// If the key is invalid, was used for another request, or is spent, or if there is no capacity for a new key.
+    pub(crate) fn begin(
+        &self,
+        key: &str,
+        sender: Sender<'_>,
+        request: &[u8],
+        now_us: i64,
+    ) -> Result<Lookup<'_>, String> {
         if key.len() > KEY_BYTES_MAX {
             return Err(format!("a key of {} bytes; at most {KEY_BYTES_MAX}", key.len()));
         }
         if key.as_bytes().contains(&USER_SEPARATOR) {
             return Err("a key with a zero byte".to_owned());
         }
-        let is_vouched = user.is_some_and(|user| user.source() != Source::Login);
-        let own_key = match user {
-            Some(user) => [user.as_str().as_bytes(), &[USER_SEPARATOR], key.as_bytes()].concat(),
-            None => key.as_bytes().to_vec(),
-        };
-        let own = if is_vouched { self.vouched.as_deref() } else { Some(self) };
-        let own = own.and_then(|once| once.ring.find(&own_key));
-        let request = hash(request);
-        match own.or_else(|| self.find_without_owner(key)) {
-            None => Ok(Err(Keyed { key: own_key, request, is_vouched })),
-            Some(kept) if kept.request == request => Ok(Ok(kept.answer)),
+        let Sender { login, user, scope } = sender;
+        let of_account = user.zip(login).filter(|(user, login)| user != login).map(|(account, login)| AccountKey {
+            key: OwnedKey::new(Some(account), None, key),
+            account: account.clone(),
+            login: login.clone(),
+        });
+        let keyed = Keyed { of_login: OwnedKey::new(login, scope, key), of_account, request: hash(request) };
+        // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
+        let owned = keyed.of_account.iter().map(|owner| &owner.key).chain([&keyed.of_login]);
+        let mut stores = owned.filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
+        let kept = stores.clone().find_map(|(store, key)| store.ring.find(key));
+        let kind = KeyKind::of(key.as_bytes()) as usize;
+        match kept.or_else(|| self.find_without_owner(key)) {
+            Some(kept) if kept.request == keyed.request => Ok(Ok(kept.answer)),
             Some(_) => Err(format!("the key {key:?} was used for another request")),
+            None if stores.any(|(store, key)| store.spent[kind].contains(key, now_us)) => {
+                Err(format!("{KEY_SPENT}, and its answer is no longer stored"))
+            }
+            None if self.store_of(keyed.key()).is_some_and(|store| store.spent[kind].is_full(now_us)) => {
+                Err(format!("{KEYS_FULL}, so this call wasn't executed: try again later"))
+            }
+            None => Ok(Err(keyed)),
         }
+    }
+
+    fn store_of(&self, key: &OwnedKey) -> Option<&Self> {
+        if key.is_vouched { self.vouched.as_deref() } else { Some(self) }
     }
 
     /// Returns a copy without the responses that have expired at `now_us`, for the snapshot of a data erasure.
@@ -87,7 +193,9 @@ impl StoredAnswers {
         for record in self.ring.records().filter(|record| now_us - record.since_us <= RETENTION_US) {
             ring.append(&record);
         }
-        Self { ring, vouched: self.vouched.as_ref().map(|vouched| Box::new(vouched.unexpired(now_us))) }
+        let mut spent = self.spent.clone();
+        spent.iter_mut().for_each(|keys| keys.remove_expired(now_us));
+        Self { ring, spent, vouched: self.vouched.as_ref().map(|vouched| Box::new(vouched.unexpired(now_us))) }
     }
 
     /// Finds a legacy response, stored when all callers shared one key namespace. Legacy responses are the oldest in
@@ -100,14 +208,14 @@ impl StoredAnswers {
     /// Stores the response of a request with a new key, and evicts expired responses, which may contain data that the
     /// service has since deleted. `seed` is the random seed of the request's log entry.
     pub(crate) fn end(&mut self, keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
-        let record = keyed.as_ref().map(|Keyed { key, request, .. }| Record {
+        let record = keyed.as_ref().map(|keyed| Record {
             since_us: now_us,
-            key: key.into(),
-            request: *request,
+            key: (&keyed.key().bytes).into(),
+            request: keyed.request,
             answer: answer.into(),
             has_owner: true,
         });
-        let is_vouched = keyed.as_ref().is_some_and(|keyed| keyed.is_vouched);
+        let is_vouched = keyed.as_ref().is_some_and(|keyed| keyed.key().is_vouched);
         if is_vouched || self.vouched.is_some() {
             self.vouched.get_or_insert_default().update(record.as_ref().filter(|_| is_vouched), now_us, seed);
         }
@@ -116,13 +224,19 @@ impl StoredAnswers {
 
     /// Evicts expired responses, and further old responses until `added` fits the limits. Then inserts `added`.
     fn update(&mut self, added: Option<&Record<'_>>, now_us: i64, seed: [u8; 16]) {
-        let ring = &mut self.ring;
+        let Self { ring, spent, .. } = self;
+        spent.iter_mut().for_each(|keys| keys.remove_expired(now_us));
         for _ in 0..EVICTIONS_MAX {
             let is_full = added.is_some_and(|Record { key, answer, .. }| {
                 ring.len() >= ANSWERS_MAX || ring.bytes() + 2 * key.len() + answer.len() > BYTES_MAX
             });
-            if !ring.oldest().is_some_and(|oldest| is_full || now_us - oldest.since_us > RETENTION_US) {
-                break;
+            let evicted = ring.oldest().filter(|oldest| is_full || now_us - oldest.since_us > RETENTION_US);
+            let Some(evicted) = evicted else { break };
+            let key = ring.key(evicted);
+            let kind = KeyKind::of(&key);
+            let until_us = evicted.since_us + kind.retention_us();
+            if now_us <= until_us {
+                spent[kind as usize].insert(&key, until_us, seed);
             }
             ring.remove_oldest();
         }

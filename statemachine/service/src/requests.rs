@@ -14,6 +14,7 @@ use crate::{
     context::{Format, json},
     http,
     message_pack::Decoder,
+    once::Sender,
 };
 
 /// The service's state, and the kind of method that may be called on it.
@@ -114,13 +115,13 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
         let Some(Name(mut method)) = map.next_key()? else { return Err(A::Error::custom("which method?")) };
         if method == ONCE {
             let Name(key) = map.next_value()?;
-            // Scope the key to the user that the node has authenticated, not to the application's account: a login
-            // request changes the caller's account, and its retry must still find the stored response.
-            let user = self.cx.login();
+            let login = self.cx.login();
+            let sender = Sender { login: login.as_ref(), user: self.cx.user.as_ref(), scope: None };
             if self.cx.format != Format::Json {
                 return Err(A::Error::custom("answers are kept as JSON alone"));
             }
-            match self.cx.framework.as_ref().map(|framework| framework.once.begin(&key, user.as_ref(), self.request)) {
+            let now_us = self.cx.time_us();
+            match self.cx.framework.as_ref().map(|framework| framework.once.begin(&key, sender, self.request, now_us)) {
                 None => {}
                 Some(Err(why)) => return Err(A::Error::custom(why)),
                 Some(Ok(Ok(answer))) => {

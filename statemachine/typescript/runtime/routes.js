@@ -12,7 +12,7 @@ import { t } from "./types.js";
 /** @typedef {Parameters<typeof receivedRequest>[0]} EncodedRequest */
 /** @typedef {import("replicator").Routes} Routes */
 
-const LISTS = ["paths", "passwords", "tokens", "cookies"];
+const LISTS = ["paths", "passwords", "tokens", "cookies", "signed"];
 
 /**
  * Checks the option `routes`, and returns its lists for the interface.

@@ -45,6 +45,7 @@ pub(crate) struct Definition {
     /// The class `Refusal`.
     pub(crate) refusal: Value,
     pub(crate) accounts: Option<UserIds>,
+    pub(crate) routes: Option<RouteSettings>,
     pub(crate) timers: TimerMethods,
     pub(crate) tables: Tables,
     description: String,
@@ -117,7 +118,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
     let Settings { app, version, web, accounts, routes, mut interface } = settings;
-    if let Some(routes) = routes {
+    if let Some(routes) = &routes {
         routes.check()?;
         interface["routes"] = json!(routes);
     }
@@ -134,7 +135,8 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
         "app={app} version={version} schema=1 accepts_from=1{timer_words} users=1 sessionless=1{workflows} {built_with}"
     );
     let interface = interface.to_string();
-    let definition = Definition { functions, context, refusal, accounts, timers, tables, description, interface };
+    let definition =
+        Definition { functions, context, refusal, accounts, routes, timers, tables, description, interface };
     DEFINITION.set(Some(Box::leak(Box::new(definition))));
     Ok(json!({ "app": app, "version": version, "web": web }))
 }

@@ -164,6 +164,10 @@ impl Service for Script {
         definition::interface().to_owned()
     }
 
+    fn routes() -> Option<wire::RouteSettings> {
+        definition::get().routes.clone()
+    }
+
     fn timer_methods() -> Option<TimerMethods> {
         Some(definition::get().timers)
     }

@@ -100,13 +100,8 @@ fn calls_over_http_are_executed_once() {
         let reused = call(2, "a", "bob").await?;
         ensure!(reused.0 == 400 && reused.1.contains("another request"), "{reused:?}");
 
-        // A webhook may have any body. Here the arguments are in the URL and in a header.
-        let hook = "POST /v1/webhook/book?seat=1-9";
-        let booked = http(&cluster, 0, hook, &["Name: hook", "X-Other: 1"], "a=1&b=2").await?;
-        ensure!(booked.0 == 200 && booked.1.contains("\"name\":\"hook\""), "{booked:?}");
-
         let get = async |path: &str, headers: &[&str]| http(&cluster, 1, &format!("GET {path}"), headers, "").await;
-        ensure!(get("/v1/query/seats", &[]).await? == (200, "{\"ok\":{\"1-1\":\"ann\",\"1-9\":\"hook\"}}".to_owned()));
+        ensure!(get("/v1/query/seats", &[]).await? == (200, "{\"ok\":{\"1-1\":\"ann\"}}".to_owned()));
         for (path, status) in
             [("/v1/query/book?seat=1-2&name=a", 400), ("/v1/query/none", 400), ("/v1/x", 404), ("/v1/call/book", 405)]
         {

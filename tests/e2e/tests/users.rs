@@ -300,7 +300,7 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
         for (request, token, status, begin) in [
             ("GET /v1/user", &*secret, 200, r#"{"ok":"login:"#),
             ("GET /v1/user", "known-to-both", 401, r#"{"failed""#),
-            ("POST /v1/webhook/add?name=visits&amount=1", "known-to-both", 200, r#"{"ok":2}"#),
+            ("POST /v1/webhook/paid", "known-to-both", 400, r#"{"invalid":"tally has no webhook"#),
         ] {
             let headers = [host[0].clone(), format!("authorization: Bearer {token}")];
             let answer = send(connect().await?, request, &headers, "").await?;

@@ -146,9 +146,6 @@ fn credentials_reach_no_file_and_mistyped_webhooks_are_named() {
             let request = format!("GET /v1/webhook/picked_up?hub.mode=subscribe&hub.challenge={credential}");
             let answer = proxied(&cluster, &request, &headers, credential).await?;
             ensure!(answer == (200, "*".repeat(credential.len())), "{answer:?}");
-            let request = format!("POST /v1/webhook/register?email={credential}&country=CH");
-            let answer = proxied(&cluster, &request, &format!("{headers}name: {credential}\r\n"), "").await?;
-            ensure!(!answer.1.contains("invalid") && !answer.1.contains("failed"), "{answer:?}");
         }
         let logged = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.stdout;
         ensure!(logged.contains("the-senders-own"), "{logged}");
@@ -160,6 +157,23 @@ fn credentials_reach_no_file_and_mistyped_webhooks_are_named() {
             let answer = proxied(&cluster, &format!("{verb} /v1/webhook/picked"), "", "").await?;
             ensure!(answer.0 == 400 && answer.1.contains("no webhook") && answer.1.contains("picked_up"), "{answer:?}");
         }
+        let answer = proxied(&cluster, "POST /v1/webhook/register?name=ann&email=a&country=CH", "", "").await?;
+        ensure!(answer.0 == 400 && answer.1.contains("declare it by #[webhook]"), "{answer:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn table_for_an_ordinary_method_is_a_fault_and_stops_activations() {
+    scenario(async |s| {
+        let mut cluster = shop(s, "", &[("picked_up", "token")], &[]).await?;
+        cluster[0].kill()?;
+        fs::write(&cluster[0].config, fs::read_to_string(&cluster[0].config)?.replace("picked_up", "pay"))?;
+        cluster.restart(0).await?;
+        let remedy = "declare it by #[webhook]";
+        cluster.wait_status(0, "it names the table", |status| status.detail.contains(remedy)).await?;
+        let activated = cluster.replicator(&["module", "activate", &module("shop").display().to_string()]).await?;
+        ensure!(activated.stderr.contains(remedy), "{activated:?}");
         Ok(())
     });
 }
@@ -175,8 +189,7 @@ fn public_application_takes_unsigned_webhooks_only_where_it_says_so() {
             ("GET /v1/webhook/picked_up?hub.mode=subscribe&hub.challenge=a%2Bb", 200, "a+b"),
             ("POST /v1/webhook/picked_up", 401, "the signature is missing"),
             ("POST /v1/webhook/stripe_event", 401, "has no [[webhook]] for stripe_event"),
-            ("POST /v1/webhook/fill?count=5&data.id=7", 200, "{\"ok\":5}"),
-            ("GET /v1/webhook/fill?count=5", 405, "only POST"),
+            ("POST /v1/webhook/fill?count=5", 400, "an ordinary method"),
             ("POST /v1/call/fill", 421, "shop.example"),
         ] {
             let answer = proxied(&cluster, request, own_token, "").await?;

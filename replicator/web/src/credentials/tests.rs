@@ -22,16 +22,16 @@ fn headers(lines: &[(&str, &str)]) -> HeaderMap {
     lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
 }
 
-/// Says whether `text` is logged from the headers of either kind of method, and from a body that isn't UTF-8.
-fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>) -> [bool; 3] {
+/// Says whether `text` is logged from the headers, and from a body that isn't UTF-8.
+fn is_logged(text: &str, line: (&str, &str), sender: &WebhookSender<'_>) -> [bool; 2] {
     let providers =
         [LoginConfig { issuer: "https://id.example".into(), audience: vec!["shop".into()], ..LoginConfig::default() }];
     let sent = headers(&[(line.0, &format!("{}{text}", line.1)), (line.0, "a=b")]);
     let credentials = Credentials::in_webhook(&sent, sender, &providers, &[LONG.into(), SHORT.into()]);
     let body = [b"\xffa=Bearer%20", text.as_bytes(), b". "].concat();
     let logged = credentials.overwrite(&body).unwrap_or(body);
-    let [all, named] = [credentials.remove_from(&sent), credentials.empty_in(&sent)].map(|kept| format!("{kept:?}"));
-    [all, named, String::from_utf8_lossy(&logged).into_owned()].map(|logged| logged.contains(text))
+    [format!("{:?}", credentials.remove_from(&sent)), String::from_utf8_lossy(&logged).into_owned()]
+        .map(|logged| logged.contains(text))
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn no_module_gets_cookies_or_tokens_that_only_a_node_takes() {
         (&token(&json!({ "exp": 1 })), ("x-token", ""), &STRANGER),
         ("a-verified-token", ("authorization", "Bearer "), &WebhookSender { user: Some(&user), ..STRANGER }),
     ] {
-        assert_eq!(is_logged(text, line, sender), [false; 3], "{line:?}");
+        assert_eq!(is_logged(text, line, sender), [false; 2], "{line:?}");
     }
 }
 
@@ -58,7 +58,7 @@ fn no_module_gets_credentials_that_could_be_a_senders_own() {
         ("whsec_Zq8vK2xWm5Rb7Tn4%2Bc1Hd9Fg6%2Fs3Lp0A", ("referer", "/?key="), &STRANGER),
         (&BASE64_STANDARD.encode(SHORT), ("x-original-authorization", "Basic "), &SIGNER),
     ] {
-        assert_eq!(is_logged(text, line, sender), [false; 3], "{line:?}");
+        assert_eq!(is_logged(text, line, sender), [false; 2], "{line:?}");
     }
 }
 
@@ -68,7 +68,7 @@ fn token_is_found_whatever_white_space_its_header_has() {
     let secret = compact.split_once('.').unwrap().1;
     for start in ["{", "{ ", "{\t", "{\n  ", "{\r\n\t", r#"{"0":0,"#, " {", "\n{"] {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{start}"alg": "ES256" }}"#));
-        assert_eq!(is_logged(&format!("{header}.{secret}"), ("x-token", ""), &STRANGER), [false; 3], "{start:?}");
+        assert_eq!(is_logged(&format!("{header}.{secret}"), ("x-token", ""), &STRANGER), [false; 2], "{start:?}");
     }
 }
 
@@ -94,19 +94,19 @@ fn senders_own_tokens_and_guesses_of_short_secrets_stay() {
         &login_token("https://id.example", &json!("https://shop.example/push")),
         &login_token("https://other.example", &json!("shop")),
     ] {
-        assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER), [true; 3], "{text}");
+        assert_eq!(is_logged(text, ("authorization", "Bearer "), &STRANGER), [true; 2], "{text}");
     }
-    assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER), [true; 3]);
+    assert_eq!(is_logged(LOGIN, ("x-signature", ""), &STRANGER), [true; 2]);
     for cookie in ["theme=dark", "my-replicator-logo=big"] {
-        assert_eq!(is_logged(cookie, ("cookie", "replicator-login=a; "), &STRANGER), [false, true, true]);
+        assert_eq!(is_logged(cookie, ("cookie", "replicator-login=a; "), &STRANGER), [false, true]);
     }
-    assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER), [false, true, true]);
+    assert_eq!(is_logged("s3cret", ("proxy-authorization", ""), &STRANGER), [false, true]);
 }
 
 #[test]
 fn added_header_does_not_change_a_signed_body() {
     for line in [("authorization", "Bearer "), ("cookie", "replicator-login=")] {
-        assert_eq!(is_logged(LOGIN, line, &SIGNER), [false, false, true]);
+        assert_eq!(is_logged(LOGIN, line, &SIGNER), [false, true]);
     }
 }
 

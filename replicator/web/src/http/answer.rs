@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
-use replicator_routes::exchange::Rejection;
+use replicator_routes::{exchange::Rejection, wire::status_of_invalid};
 use serde_json::{Value, json};
 use tonic::{
     Code, Status,
@@ -138,13 +138,14 @@ pub(super) fn json_answer(status: StatusCode, body: impl Into<Bytes>) -> HttpRes
     answer
 }
 
-/// Wraps the module's JSON result in a response with status 200, or 409 for an application error, or 400 for an invalid
-/// request.
+/// Wraps the module's JSON result in a response with status 200, or 409 for an application error, or the
+/// [status](status_of_invalid) of an invalid request.
 pub(super) fn module_answer(answer: Bytes) -> HttpResponse {
     if answer.starts_with(br#"{"error":"#) {
         json_answer(StatusCode::CONFLICT, answer)
     } else if answer.starts_with(INVALID) {
-        json_answer(StatusCode::BAD_REQUEST, without_json_position(answer))
+        let status = StatusCode::from_u16(status_of_invalid(&answer)).expect("the status has three digits");
+        json_answer(status, without_json_position(answer))
     } else {
         json_answer(StatusCode::OK, answer)
     }

@@ -83,8 +83,11 @@ impl HttpApi {
         let deadline = Instant::now() + time_max(&parts.headers);
         let described = self.application.active_description(&self.node, deadline).await?;
         require_interface(&described)?;
-        let signed_path = self.users.signed_path(parts.uri.path()).unwrap_or_default();
-        let received = match self.verify(signed_path, None, parts, body).await? {
+        // The module checks its signed paths itself. Rejecting here keeps the request out of the log, and tells the
+        // operator of a missing table.
+        let declared = || described.routes()?.signed_path(parts.uri.path());
+        let signed_path = self.users.signed_path(parts.uri.path()).or_else(declared);
+        let received = match self.verify(signed_path.unwrap_or_default(), signed_path.is_some(), parts, body).await? {
             Verified::Request(received) => received,
             Verified::Challenge(response) => return Ok(response),
         };

@@ -23,10 +23,7 @@ use super::{
     HttpApi,
     answer::{HttpError, HttpResponse, json_answer},
 };
-use crate::{
-    interface::WebhookMethod,
-    users::{AdmittedCaller, WrongSignatures},
-};
+use crate::users::{AdmittedCaller, WrongSignatures};
 
 /// A request that has a valid signature, or needs none.
 pub(super) struct Received {
@@ -48,28 +45,27 @@ pub(super) enum Verified {
 
 impl HttpApi {
     /// Reads a request's body, and verifies its signature if a `[[webhook]]` table applies. `name` is the tables' method
-    /// or path. `marked` is the method if the module marks it as a webhook.
+    /// or path. A request without a signature is rejected if one `is_required`.
     ///
     /// # Errors
     /// If a required signature is missing or wrong. Access control relies on this check.
     pub(super) async fn verify(
         &self,
         name: &str,
-        marked: Option<&WebhookMethod>,
+        is_required: bool,
         parts: &Parts,
         body: Body,
     ) -> Result<Verified, HttpError> {
         let wrong = self.users.wrong_signatures(parts.extensions.get(), &parts.headers);
         let tables: Vec<_> = self.users.webhooks_of(name).filter(|table| table.applies_to(&parts.headers)).collect();
         let is_signed = !tables.is_empty();
-        if !is_signed && !marked.is_some_and(|webhook| webhook.unsigned) {
-            let missing =
-                self.users.webhooks_of(name).next().map(|table| format!("the header {} is missing", table.header));
-            let unknown = || marked.map(|_| format!("the node's configuration has no [[webhook]] for {name}"));
-            if let Some(why) = missing.or_else(unknown) {
-                wrong.check()?;
-                return Err(refuse(&wrong, name, why));
-            }
+        if !is_signed && is_required {
+            let why = match self.users.webhooks_of(name).next() {
+                Some(table) => format!("the header {} is missing", table.header),
+                None => format!("the node's configuration has no [[webhook]] for {name}"),
+            };
+            wrong.check()?;
+            return Err(refuse(&wrong, name, why));
         }
         let is_challenge = tables.iter().any(|table| table.challenge(&parts.headers).is_some());
         let secrets = Secrets::read(tables).await;
@@ -84,8 +80,7 @@ impl HttpApi {
         let mut received = Received { body, headers: parts.headers.clone(), caller, signing_secret: None };
         if is_signed {
             let (webhook, secret) = self.check_signature(&secrets, &wrong, name, parts, &received.body)?;
-            // Blank the signature, or a reader of the log could replay the webhook. Keep the header itself, because a
-            // method may require it as an argument.
+            // Blank the signature, or a reader of the log could replay the webhook.
             for header in self.signature_headers(name).filter(|header| parts.headers.contains_key(header)) {
                 received.headers.insert(header, HeaderValue::from_static(""));
             }

@@ -1,20 +1,22 @@
 //! Passes webhooks to a module: calls from third-party services, in a format that the application doesn't control.
 //!
 //! A webhook is a [route](super::routes) at `/v1/webhook/NAME` whose GET is logged too, and whose user is only its
-//! signer. An ordinary method can be called at that path as well, and gets parts of the request as its arguments.
+//! signer.
 
 use std::time::Instant;
 
+use replicator_node::config::WebhookConfig;
 use replicator_routes::{exchange::Exchange, wire::RequestHead};
+use serde_json::Value;
 use tonic::{
     body::Body,
-    codegen::http::{HeaderMap, HeaderName, Method, StatusCode, header::AUTHORIZATION, request::Parts},
+    codegen::http::{HeaderMap, HeaderName, StatusCode, header::AUTHORIZATION, request::Parts},
 };
 
 use super::{
     HttpApi,
-    answer::{HttpError, HttpResponse, module_answer},
-    arguments::{pairs, text_of},
+    answer::{HttpError, HttpResponse},
+    application::ModuleDescription,
     calls::time_max,
     require_interface,
     routes::pairs_of,
@@ -37,27 +39,17 @@ impl HttpApi {
         let time_max = time_max(&parts.headers);
         let described = self.application.active_description(&self.node, Instant::now() + time_max).await?;
         let interface = require_interface(&described)?;
-        let marked = interface.webhooks.iter().find(|webhook| webhook.name == name);
-        let is_marked = marked.is_some();
-        // CSRF protection: any page can make a browser send a GET, so ordinary methods require POST.
-        if !is_marked && parts.method != Method::POST {
-            // With a `[[webhook]]` table the caller may still be unauthenticated, and must not see the list of methods.
-            if self.users.webhooks_of(name).next().is_none() {
-                check_name(interface, name)?;
-            }
-            return Err(HttpError::method_not_allowed("POST"));
-        }
-        let received = match self.verify(name, marked, parts, body).await? {
+        let declared = interface.webhooks.iter().find(|webhook| webhook.name == name);
+        // With a `[[webhook]]` table the caller may still be unauthenticated, and must not see the list of webhooks.
+        let has_table = || self.users.webhooks_of(name).next().is_some();
+        let is_required = declared.map_or_else(has_table, |webhook| !webhook.unsigned);
+        let received = match self.verify(name, is_required, parts, body).await? {
+            Verified::Request(_) if declared.is_none() => return Err(no_webhook(interface, name)),
             Verified::Request(received) => received,
             Verified::Challenge(response) => return Ok(response),
         };
-        let (caller, query, headers, body) = self.redact_webhook(name, is_marked, parts, received).await;
+        let (caller, query, headers, body) = self.redact_webhook(name, parts, received).await;
         let caller = self.caller(caller, parts);
-        if !is_marked {
-            let call = request_by_names(interface, name, &query, &headers, &body)?;
-            let executed = self.sessions.execute(caller, call.into(), time_max).await?;
-            return Ok(self.with_position(module_answer(executed.response), executed.log_index));
-        }
         let (verb, headers, webhook) = (parts.method.to_string(), pairs_of(&headers), Some(name.to_owned()));
         let exchange = Exchange::of_webhook(RequestHead { verb, query, headers, webhook, ..Default::default() }, body);
         let is_released = described.routes().is_none();
@@ -71,7 +63,6 @@ impl HttpApi {
     async fn redact_webhook(
         &self,
         name: &str,
-        is_marked: bool,
         parts: &Parts,
         Received { body, headers, mut caller, signing_secret }: Received,
     ) -> (AdmittedCaller, String, HeaderMap, Vec<u8>) {
@@ -83,7 +74,7 @@ impl HttpApi {
         let has_admitted = |header: &HeaderName| {
             header == AUTHORIZATION && sender.is_verified() || self.signature_headers(name).any(|it| it == header)
         };
-        if is_marked && let Some(header) = credentials.withheld(&headers).find(|header| !has_admitted(header)) {
+        if let Some(header) = credentials.withheld(&headers).find(|header| !has_admitted(header)) {
             tracing::warn!(
                 method = name,
                 %header,
@@ -91,8 +82,8 @@ impl HttpApi {
                  own token, let a [[webhook]] with `signature = \"token\"` check it"
             );
         }
-        let headers = if is_marked { credentials.remove_from(&headers) } else { credentials.empty_in(&headers) };
-        caller.user.take_if(|_| is_marked && signing_secret.is_none());
+        let headers = credentials.remove_from(&headers);
+        caller.user.take_if(|_| signing_secret.is_none());
         let query = parts.uri.query().unwrap_or_default();
         let (new_query, new_body) = (credentials.overwrite_text(query), credentials.overwrite(&body));
         if new_query.is_some() || new_body.is_some() {
@@ -102,55 +93,69 @@ impl HttpApi {
     }
 }
 
-/// Fails unless `name` is an ordinary method. The error lists all webhooks and methods.
-fn check_name(interface: &Interface, name: &str) -> Result<(), HttpError> {
-    if interface.method(name).is_some() {
-        return Ok(());
-    }
-    let webhooks = interface.webhooks.iter().map(|webhook| &webhook.name);
-    let known = list_instead(webhooks.chain(interface.methods.iter().map(|method| &method.name)));
-    let why = format!("{} has no webhook and no method {name:?}{known}", interface.app);
-    Err(HttpError::invalid(StatusCode::BAD_REQUEST, why))
+/// Returns the error for a webhook that the module doesn't declare.
+fn no_webhook(interface: &Interface, name: &str) -> HttpError {
+    let why = if interface.method(name).is_some() {
+        let why = ordinary_method(name);
+        tracing::warn!("rejected a webhook: {why}"); // The sender rarely reports it to the operator.
+        why
+    } else {
+        let known = list_instead(interface.webhooks.iter().map(|webhook| &webhook.name));
+        format!("{} has no webhook {name:?}{known}", interface.app)
+    };
+    HttpError::invalid(StatusCode::BAD_REQUEST, why)
 }
 
-/// Builds the request for an ordinary method that is called as a webhook. The argument `body` gets the whole body.
-/// Other arguments get the header or URL parameter of the same name.
-fn request_by_names(
-    interface: &Interface,
-    method: &str,
-    query: &str,
-    headers: &HeaderMap,
-    body: &[u8],
-) -> Result<String, HttpError> {
-    check_name(interface, method)?;
-    let is_argument = |name: &str| interface.method(method).is_some_and(|method| method.argument(name).is_some());
-    let headers = headers.iter().map(|(name, value)| (name.as_str().replace('-', "_"), Some(text_of(value))));
-    let body = ("body".to_owned(), Some(String::from_utf8_lossy(body).into_owned()));
-    let given = pairs(query).chain(headers).chain([body]).filter(|(name, _)| is_argument(name));
-    let request = interface.request_by_names(method, given);
-    request.map_err(|error| HttpError::invalid(StatusCode::BAD_REQUEST, format!("{error:#}")))
+fn ordinary_method(name: &str) -> String {
+    format!(
+        "{name} is an ordinary method, which clients can call without a signature: declare it by #[webhook] or \
+         webhook(). docs/changelog.md has the step, under \"Webhooks and signed routes\""
+    )
+}
+
+impl ModuleDescription {
+    /// Returns a message for operators if one of a node's `[[webhook]]` `tables` demands a signature for something that
+    /// the module would also run unsigned.
+    pub fn find_undeclared(&self, tables: &[WebhookConfig]) -> Option<String> {
+        let interface = self.interface.as_ref()?;
+        // Modules of 0.8 can't declare paths, so only the tables protect these.
+        let can_declare = || self.text.parse::<Value>().is_ok_and(|described| described["routes"]["signed"].is_array());
+        tables.iter().map(|table| table.method.as_str()).find_map(|name| {
+            if interface.method(name).is_some() {
+                return Some(format!("a node has a [[webhook]] for {name}, but {}", ordinary_method(name)));
+            }
+            let routes = self.routes().filter(|routes| routes.contains(name))?;
+            routes.check_signer(name, Some(name)).err().filter(|_| can_declare()).map(|(_, why)| why)
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tonic::codegen::http::HeaderValue;
 
     use super::*;
 
     #[test]
-    fn method_gets_the_body_and_the_headers_that_it_names() {
-        let argument = |name: &str, is_required: bool| json!({ "name": name, "schema": { "type": "string" }, "required": is_required });
-        let arguments = [argument("body", true), argument("stripe_signature", false), argument("shop", false)];
-        let method = json!({ "name": "paid", "kind": "request", "doc": "", "arguments": arguments, "returns": true });
-        let described = json!({ "app": "a", "version": "1", "methods": [method], "events": [], "$defs": {} });
-        let interface: Interface = serde_json::from_value(described).unwrap();
-        let mut headers = HeaderMap::new();
-        headers.insert("stripe-signature", HeaderValue::from_static("t=1"));
-        headers.insert("authorization", HeaderValue::from_static("secret"));
-        let request = request_by_names(&interface, "paid", "shop=7&data.id=5", &headers, b"{\"id\": 1}").unwrap();
-        let expected = json!({ "paid": { "body": "{\"id\": 1}", "stripe_signature": "t=1", "shop": "7" } });
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&request).unwrap(), expected);
-        assert!(request_by_names(&interface, "other", "", &headers, b"").is_err());
+    fn table_must_name_what_the_module_declares_as_signed() {
+        let method = json!({ "name": "paid", "kind": "request", "doc": "", "arguments": [], "returns": true });
+        for (table, routes, remedy) in [
+            ("method = 'paid'", json!(null), Some("#[webhook]")),
+            ("method = 'later'", json!({ "paths": ["/"], "signed": [] }), None),
+            ("path = '/api/paid'", json!({ "paths": ["/api"], "signed": [] }), Some("`signed`")),
+            ("path = '/api/paid'", json!({ "paths": ["/api"], "signed": ["/api/paid/"] }), None),
+            ("path = '/api/paid'", json!({ "paths": ["/api"] }), None),
+        ] {
+            let methods = [&method];
+            let text =
+                json!({ "app": "a", "version": "1", "methods": methods, "events": [], "$defs": {}, "routes": routes });
+            let text = text.to_string();
+            let described = ModuleDescription { interface: Interface::read(&text).unwrap(), text, has_int128: false };
+            let tables = [toml::from_str(&format!("{table}\nsignature = 'token'\nsecret_file = 'a'")).unwrap()];
+            match (described.find_undeclared(&tables), remedy) {
+                (Some(why), Some(remedy)) => assert!(why.contains(remedy), "{why}"),
+                (found, _) => assert_eq!(found.as_deref(), remedy, "{table} {routes}"),
+            }
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 use replicator_node::config::WebhookConfig;
-use replicator_routes::wire::is_below;
+use replicator_routes::wire::longest_prefix;
 use replicator_types::User;
 use tonic::{
     Status,
@@ -59,26 +59,16 @@ fn resolved(path: &str) -> String {
     Url::parse(&["http://localhost", path].concat()).map_or_else(|_| path.to_owned(), |url| url.path().to_owned())
 }
 
-/// Decodes a path, drops its empty segments, and folds its letter case.
-fn normalize(path: &str) -> String {
-    let path = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
-    path.split('/').filter(|segment| !segment.is_empty()).flat_map(|segment| ["/", segment]).collect()
-}
-
 impl Users {
     /// Returns the `[[webhook]]` tables for a method or a path. There may be several, as during a secret rotation.
     pub(crate) fn webhooks_of<'a>(&'a self, method: &'a str) -> impl Iterator<Item = &'a WebhookConfig> {
         self.0.config.webhooks.iter().filter(move |webhook| webhook.method == method)
     }
 
-    /// Returns the longest `path` of a `[[webhook]]` table that a route's `path` equals or is below. Routers may ignore
-    /// escapes, letter case and empty segments, so these don't count.
+    /// Returns the [longest](longest_prefix) `path` of a `[[webhook]]` table that a route's `path` equals or is below.
     pub(crate) fn signed_path(&self, path: &str) -> Option<&str> {
         let tables = self.0.config.webhooks.iter().map(|webhook| webhook.method.as_str());
-        let signed = tables.filter(|signed| signed.starts_with('/'));
-        signed
-            .filter(|signed| is_below(&normalize(&resolved(path)), &normalize(signed)))
-            .max_by_key(|signed| signed.len())
+        longest_prefix(tables.filter(|signed| signed.starts_with('/')), &resolved(path))
     }
 
     /// Returns true for a webhook with a configured signature or challenge header. Access control may admit it without

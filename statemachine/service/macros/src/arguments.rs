@@ -97,8 +97,8 @@ impl Parse for Arguments {
 
 fn parse_route_setting(input: ParseStream<'_>) -> Result<(Ident, ExprArray)> {
     let key: Ident = input.parse()?;
-    if !["paths", "passwords", "tokens", "cookies"].iter().any(|known| key == known) {
-        return Err(Error::new(key.span(), format!("`{key}` is none of paths, passwords, tokens and cookies")));
+    if !["paths", "passwords", "tokens", "cookies", "signed"].iter().any(|known| key == known) {
+        return Err(Error::new(key.span(), format!("`{key}` is none of paths, passwords, tokens, cookies and signed")));
     }
     input.parse::<Token![=]>()?;
     Ok((key, input.parse()?))

@@ -1,6 +1,7 @@
 //! The encoding of HTTP requests and responses between a node and a module (docs/reference/guest-abi.md): a line of
 //! JSON, and then the body's bytes. Nodes compile this file too.
 
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -10,6 +11,13 @@ pub const METHOD: &str = "$routes";
 pub const PREFIX: &[u8] = b"{\"$routes\":";
 /// The prefix of the user as which a node calls a route. No authentication method yields such a name.
 pub const USER_PREFIX: &str = "route:";
+/// The beginning of a module's `invalid` for a retry whose response was evicted.
+pub const KEY_SPENT: &str = "a call with this idempotency key was executed already";
+/// The beginning of a module's `invalid` for a call whose new key it can't store.
+pub const KEYS_FULL: &str = "the service stores too many idempotency keys";
+/// The remedy for a `[[webhook]]` table whose path the module doesn't declare.
+const DECLARE_SIGNED: &str = "add this path to `signed` of the service's `routes`, so that no node runs it unsigned. \
+    docs/changelog.md has the step, under \"Webhooks and signed routes\"";
 /// Cookie name prefixes that are reserved for the node's logins, also after `__Host-` or `__Secure-`.
 const NODE_COOKIES: [&str; 2] = ["replicator-login", "replicator-logged-out"];
 /// Maximum number of headers in a module's response.
@@ -31,12 +39,14 @@ pub struct RouteSettings {
     pub tokens: Vec<String>,
     /// The names of the other cookies that the module gets.
     pub cookies: Vec<String>,
+    /// The path prefixes that take only requests whose signature a node has verified.
+    pub signed: Vec<String>,
 }
 
 impl Default for RouteSettings {
     fn default() -> Self {
         let tokens = vec!["authorization".to_owned()];
-        Self { paths: Vec::new(), passwords: Vec::new(), tokens, cookies: Vec::new() }
+        Self { paths: Vec::new(), passwords: Vec::new(), tokens, cookies: Vec::new(), signed: Vec::new() }
     }
 }
 
@@ -46,15 +56,40 @@ impl RouteSettings {
         !is_reserved(path) && self.paths.iter().any(|prefix| is_below(path, prefix))
     }
 
+    /// Returns the longest `signed` prefix that covers `path`.
+    pub fn signed_path(&self, path: &str) -> Option<&str> {
+        longest_prefix(self.signed.iter().map(String::as_str), path)
+    }
+
+    /// Checks that a request for `path` has a signature if, and only if, the module demands one. `signed_for` is the
+    /// `path` of the `[[webhook]]` table by which a node has verified the request, if any.
+    ///
+    /// # Errors
+    /// The status and the text of the response.
+    pub fn check_signer(&self, path: &str, signed_for: Option<&str>) -> Result<(), (u16, String)> {
+        match (self.signed_path(path), signed_for) {
+            (None, None) => Ok(()),
+            (Some(declared), Some(table)) if normalize(declared) == normalize(table) => Ok(()),
+            (Some(declared), None) => {
+                Err((401, format!("{declared} takes only requests whose signature a node has checked")))
+            }
+            (_, Some(table)) => Err((500, format!("a node has a [[webhook]] for {table}: {DECLARE_SIGNED}"))),
+        }
+    }
+
     /// # Errors
     /// If a path can never match, or a name is ambiguous.
     pub fn check(&self) -> Result<(), String> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
-        if let Some(path) = self.paths.iter().find(|path| !path.starts_with('/') || !path.bytes().all(is_plain)) {
+        let mut all = self.paths.iter().chain(&self.signed);
+        if let Some(path) = all.find(|path| !path.starts_with('/') || !path.bytes().all(is_plain)) {
             return Err(format!("the path {path:?} of `routes` must be a prefix such as \"/api\", without patterns"));
         }
         if let Some(path) = self.paths.iter().find(|path| is_reserved(path)) {
             return Err(format!("the path {path:?} of `routes` belongs to the node, as all below /v1 do"));
+        }
+        if let Some(path) = self.signed.iter().find(|path| !self.contains(path)) {
+            return Err(format!("the `signed` path {path:?} of `routes` isn't among its `paths`, or below one"));
         }
         match self.passwords.iter().find(|name| self.tokens.iter().any(|token| token.eq_ignore_ascii_case(name))) {
             Some(name) => Err(format!("{name:?} is among both the `passwords` and the `tokens` of `routes`")),
@@ -72,6 +107,18 @@ pub fn is_reserved(path: &str) -> bool {
 /// Whether `path` is `prefix`, or continues it with further segments.
 pub fn is_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns the longest of `prefixes` that `path` equals or is below. Routers may ignore escapes, letter case and empty
+/// segments, so these don't count.
+pub fn longest_prefix<'a>(prefixes: impl Iterator<Item = &'a str>, path: &str) -> Option<&'a str> {
+    prefixes.filter(|prefix| is_below(&normalize(path), &normalize(prefix))).max_by_key(|prefix| prefix.len())
+}
+
+/// Decodes a path, drops its empty segments, and folds its letter case.
+fn normalize(path: &str) -> String {
+    let path = percent_decode_str(path).decode_utf8_lossy().to_lowercase();
+    path.split('/').filter(|segment| !segment.is_empty()).flat_map(|segment| ["/", segment]).collect()
 }
 
 /// An HTTP request without its body.
@@ -229,6 +276,15 @@ pub fn decode_response(response: &[u8]) -> Option<(Outcome, Vec<u8>)> {
         _ => split_line(&response[values.byte_offset()..]).1.to_vec(),
     };
     Some((outcome, body))
+}
+
+/// Returns the HTTP status for a module's response `{"invalid": …}`.
+pub fn status_of_invalid(response: &[u8]) -> u16 {
+    match response.strip_prefix(br#"{"invalid":""#) {
+        Some(why) if why.starts_with(KEY_SPENT.as_bytes()) => 409,
+        Some(why) if why.starts_with(KEYS_FULL.as_bytes()) => 429,
+        _ => 400,
+    }
 }
 
 /// Parses a response in JSON, for tools and tests. The body of an HTTP response becomes a field of its head.

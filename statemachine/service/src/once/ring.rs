@@ -72,6 +72,10 @@ impl Ring {
         self.slots.front()
     }
 
+    pub(super) fn key(&self, slot: &Slot) -> Cow<'_, [u8]> {
+        self.text.read(slot.start, slot.key_bytes)
+    }
+
     pub(super) fn is_indexed(&self) -> bool {
         !self.buckets.is_empty()
     }
@@ -87,7 +91,7 @@ impl Ring {
         let mut position = newest.wrapping_sub(self.first);
         loop {
             let slot = self.slots.get(position as usize)?;
-            if slot.key_hash == key_hash && self.text.read(slot.start, slot.key_bytes) == key {
+            if slot.key_hash == key_hash && self.key(slot) == key {
                 return Some(self.record(slot));
             }
             position = position.checked_sub(slot.back).filter(|_| slot.back > 0)?;

@@ -2,10 +2,12 @@
 //! change:
 //!
 //! ```text
-//! { answers: { KEY: { request, answer, has_owner } }, keys: [[TIME, KEY]], vouched: the same again, if any }
+//! { answers: { KEY: { request, answer, has_owner } }, keys: [[TIME, KEY]], spent: [SpentKeys; 2], if any,
+//!   vouched: the same again, if any }
 //! ```
 //!
-//! `keys` is in order of arrival. So is `answers`, except that earlier releases have sorted it.
+//! `keys` is in order of arrival. So is `answers`, except that earlier releases have sorted it. Modules of 0.8
+//! and earlier skip `spent`.
 
 use std::{borrow::Cow, fmt};
 
@@ -18,6 +20,7 @@ use serde::{
 use super::{
     StoredAnswers,
     ring::{Record, Ring},
+    spent::SpentKeys,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -30,9 +33,14 @@ struct SavedAnswer<'a> {
 
 impl Serialize for StoredAnswers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut fields = serializer.serialize_struct("StoredAnswers", 2 + usize::from(self.vouched.is_some()))?;
+        let has_spent = !self.spent.iter().all(SpentKeys::is_empty);
+        let count = 2 + usize::from(has_spent) + usize::from(self.vouched.is_some());
+        let mut fields = serializer.serialize_struct("StoredAnswers", count)?;
         fields.serialize_field("answers", &Answers(&self.ring))?;
         fields.serialize_field("keys", &Keys(&self.ring))?;
+        if has_spent {
+            fields.serialize_field("spent", &self.spent)?;
+        }
         if let Some(vouched) = &self.vouched {
             fields.serialize_field("vouched", vouched)?;
         }
@@ -73,6 +81,8 @@ pub(super) struct SavedAnswers {
     answers: Ring,
     keys: Vec<(i64, String)>,
     #[serde(default)]
+    spent: [SpentKeys; 2],
+    #[serde(default)]
     vouched: Option<Box<StoredAnswers>>,
 }
 
@@ -100,7 +110,7 @@ fn read_answers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ring, D::E
 }
 
 impl From<SavedAnswers> for StoredAnswers {
-    fn from(SavedAnswers { mut answers, keys, vouched }: SavedAnswers) -> Self {
+    fn from(SavedAnswers { mut answers, keys, spent, vouched }: SavedAnswers) -> Self {
         let mut ring = Ring::default();
         for (since_us, key) in keys {
             // Fast path: if the responses are in arrival order, no index is needed, and freed blocks are reused at
@@ -119,6 +129,6 @@ impl From<SavedAnswers> for StoredAnswers {
             }
         }
         ring.index();
-        Self { ring, vouched }
+        Self { ring, spent, vouched }
     }
 }

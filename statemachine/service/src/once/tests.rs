@@ -18,7 +18,18 @@ fn answer_to(
     request: &[u8],
     now_us: i64,
 ) -> Result<String, String> {
-    match once.begin(key, user.map(User::from).as_ref(), request)? {
+    let user = user.map(User::from);
+    answer_as(once, Sender { login: user.as_ref(), user: user.as_ref(), scope: None }, key, request, now_us)
+}
+
+fn answer_as(
+    once: &mut StoredAnswers,
+    sender: Sender<'_>,
+    key: &str,
+    request: &[u8],
+    now_us: i64,
+) -> Result<String, String> {
+    match once.begin(key, sender, request, now_us)? {
         Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
         Err(keyed) => {
             once.end(Some(keyed), format!("{now_us}").as_bytes(), now_us, SEED);
@@ -70,7 +81,46 @@ fn a_key_belongs_to_its_user() {
         answer(&mut once, &key.to_string(), b"", 9).unwrap();
     }
     assert_eq!(answer_to(&mut once, users[1], "order-1", b"x", 10).as_deref(), Ok("2"), "others can't push it out");
-    assert_eq!(answer(&mut once, "order-1", b"x", 10).as_deref(), Ok("10"));
+    assert!(answer(&mut once, "order-1", b"x", 10).unwrap_err().starts_with(KEY_SPENT));
+}
+
+#[test]
+fn key_of_an_account_holds_for_its_logins_and_for_nobody_else() {
+    let [ann, bob, first, second] = ["account:ann", "account:bob", "login:1", "login:2"].map(User::from);
+    for scopes in [[None; 2], [Some("a"), Some("b")]] {
+        let mut once = StoredAnswers::default();
+        let sender = |at: usize, user| Sender { login: Some([&first, &second][at]), user, scope: scopes[at] };
+        let mut call = |sender, key, now_us| answer_as(&mut once, sender, key, b"x", now_us).unwrap();
+        assert_eq!([call(sender(0, None), "log-in", 1), call(sender(0, Some(&ann)), "log-in", 2)], ["1", "1"]);
+        assert_eq!([call(sender(0, Some(&ann)), "pay", 3), call(sender(1, Some(&ann)), "pay", 4)], ["3", "3"]);
+        assert_eq!([call(sender(1, Some(&bob)), "pay", 5), call(sender(0, None), "pay", 6)], ["5", "6"]);
+
+        let Ok(Err(keyed)) = once.begin("log-out", sender(1, Some(&ann)), b"x", 7) else { panic!("the key is new") };
+        once.end(Some(keyed.follow_login(|_| None)), b"7", 7, SEED);
+        assert_eq!(answer_as(&mut once, sender(1, None), "log-out", b"x", 8).as_deref(), Ok("7"));
+    }
+}
+
+#[test]
+fn full_store_rejects_new_keys_and_forgets_none_before_its_time() {
+    for (prefix, other, retention_us) in [("", "$auto:", RETENTION_US), ("$auto:", "", AUTOMATIC_RETENTION_US)] {
+        let mut once = StoredAnswers::default();
+        let call = |once: &mut _, key: usize, now_us| answer(once, &format!("{prefix}{key}"), b"", now_us);
+        let taken = (0..).find(|key| call(&mut once, *key, 0).is_err()).unwrap();
+        assert_eq!(taken, ANSWERS_MAX + (spent::TABLES_MAX - 1) * spent::TABLE_KEYS_MAX + 1);
+        let mut once: StoredAnswers = taken_over(&once.unexpired(retention_us));
+        assert!(call(&mut once, taken, retention_us).unwrap_err().starts_with(KEYS_FULL));
+        for key in (0..taken).step_by(97) {
+            match call(&mut once, key, retention_us) {
+                Ok(answer) => assert_eq!(answer, "0"),
+                Err(why) => assert!(why.starts_with(KEY_SPENT) && key < taken - ANSWERS_MAX, "{key}: {why}"),
+            }
+        }
+        assert!(answer(&mut once, &format!("{other}new"), b"", 1).is_ok(), "the other kind has its own limit");
+        assert_eq!(taken_over::<Released>(&once).keys.len(), ANSWERS_MAX, "an earlier release can take over");
+        assert_eq!(call(&mut once, 0, retention_us + 1), Ok((retention_us + 1).to_string()));
+        assert!(once.spent.iter().all(SpentKeys::is_empty));
+    }
 }
 
 #[test]
@@ -88,11 +138,12 @@ fn oldest_answers_are_evicted_at_the_size_limit() {
     let mut once = StoredAnswers::default();
     let long = vec![b'x'; 1 << 20];
     for key in 0..100 {
-        let Ok(Err(keyed)) = once.begin(&key.to_string(), None, b"") else { panic!("{key} is new") };
+        let Ok(Err(keyed)) = once.begin(&key.to_string(), Sender::default(), b"", 1) else { panic!("{key} is new") };
         once.end(Some(keyed), &long, 1, SEED);
     }
     assert_eq!(once.ring.len(), 63);
     assert!(once.ring.find(b"99").is_some() && once.ring.find(b"36").is_none());
+    assert!(answer(&mut once, "36", b"", 2).unwrap_err().starts_with(KEY_SPENT));
     assert_eq!(taken_over::<StoredAnswers>(&once).ring.bytes(), once.ring.bytes());
 }
 

@@ -8,7 +8,7 @@ use crate::{
     bytes::base64,
     http::{
         exchange::{Exchange, Rejection, Step},
-        wire::USER_PREFIX,
+        wire::{USER_PREFIX, status_of_invalid},
     },
 };
 
@@ -55,7 +55,10 @@ impl<S: Service> Harness<S> {
             self.events.extend(outcome.pushes);
             match exchange.receive(&reply)? {
                 Step::Respond(head, body) => return Ok(Response::of(head, body)),
-                Step::Forward => return Err(String::from_utf8_lossy(&reply).into_owned().into()),
+                Step::Forward => {
+                    let why = String::from_utf8_lossy(&reply).into_owned();
+                    return Err(Rejection { status: status_of_invalid(&reply), why });
+                }
                 Step::Hash { need, password } => {
                     let hash = format!("$argon2-test${}", digest(&[password.as_bytes()]));
                     let is_match = need.hash.as_ref().is_none_or(|stored| *stored == hash);

@@ -12,7 +12,7 @@ struct Door {
     knocks: u32,
 }
 
-#[service(app = "door", routes(paths = ["/"], passwords = ["password"], tokens = ["key"]))]
+#[service(app = "door", routes(paths = ["/"], passwords = ["password"], tokens = ["key"], signed = ["/bell"]))]
 impl Door {
     #[routes]
     fn read(&self, cx: &Context, request: HttpRequest) -> Result<String, Response> {
@@ -82,6 +82,25 @@ fn each_caller_has_idempotency_keys_of_its_own() {
     let request = |key| post("/lock", "password=a").with_header("idempotency-key", "1").with_header("key", key);
     let knocks = ["ann", "bob", "ann"].map(|key| door.fetch(None, &request(key)).body()[0]);
     assert_eq!(&knocks, b"121");
+}
+
+#[test]
+fn signed_path_runs_only_for_its_signer() {
+    let mut door = Harness::<Door>::new();
+    for (user, path, status) in [
+        (None, "/bell", 401),
+        (None, "//B%65ll/back", 401),
+        (Some("certificate:door#/bell"), "/bell", 401),
+        (Some("webhook:token#/"), "/bell", 500),
+        (Some("webhook:token#/undeclared"), "/undeclared", 500),
+        (Some("webhook:token#/bell"), "/bell/back", 418),
+        (None, "/bells", 418),
+    ] {
+        let (user, request) = (user.map(User::from), post(&format!("{path}?keep"), ""));
+        assert_eq!(door.fetch(user.as_ref(), &request).status, Some(status), "{user:?} {path}");
+    }
+    assert_eq!(door.state().knocks, 2);
+    assert!(door.fetch(None, &HttpRequest::to_route("GET", "/bell", "")).body().ends_with(b"a node has checked"));
 }
 
 #[test]

@@ -99,4 +99,5 @@ app.get("/old/:to", (c) => c.redirect(`/api/echo/${encodeURIComponent(c.req.para
 app.post("/lengthy", (c) => c.text("no ".repeat(5_000), 422));
 
 const routes = { paths: ["/api"], fetch: app.fetch, passwords: ["password"], cookies: ["language"] };
+routes.signed = ["/api/paid"];
 export default service({ app: "notes", methods: {}, routes });

@@ -191,7 +191,8 @@ fn only_operators_reach_sql() {
             ensure!(!answer.contains(SECRET), "{who} has read by {route}: {answer}");
             // Some caller must get as far as the search for the method, or the route isn't tested at all.
             let mut same_route = answers.iter().filter(|(_, other, _)| other == route);
-            ensure!(same_route.any(|(.., answer)| answer.contains("no method")), "{route} is broken: {answer}");
+            let unknown = if route.ends_with("webhook") { "no webhook" } else { "no method" };
+            ensure!(same_route.any(|(.., answer)| answer.contains(unknown)), "{route} is broken: {answer}");
         }
         ensure!(rows(&cluster, &["select count(*) from secrets"]).await? == json!([[1]]), "somebody has written");
 

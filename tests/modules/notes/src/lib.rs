@@ -46,7 +46,12 @@ fn fail<T>(status: u16, error: &str) -> Result<T> {
     Err(Failure(status, error.to_owned()))
 }
 
-#[service(app = "notes", schema = 1, tables = "migrations", routes(paths = ["/api"], passwords = ["password"]))]
+#[service(
+    app = "notes",
+    schema = 1,
+    tables = "migrations",
+    routes(paths = ["/api"], passwords = ["password"], signed = ["/api/paid"])
+)]
 impl Notes {
     #[routes]
     fn read(&self, cx: &mut Context, request: HttpRequest) -> Result {

@@ -47,7 +47,7 @@ impl HttpRequest {
             match exchange.receive(&response).map_err(|fault| Fault(fault.why))? {
                 Step::Forward => {
                     ensure!(!is_webhook, "{}", String::from_utf8_lossy(&response));
-                    return Ok(invalid(400, response));
+                    return Ok(invalid(wire::status_of_invalid(&response), response));
                 }
                 Step::Hash { need, password } => {
                     let hash = passwords::hash(password, need.hash.as_deref(), std::array::from_fn(|at| seed[at]));

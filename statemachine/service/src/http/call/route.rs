@@ -4,8 +4,9 @@ use std::mem;
 
 use super::HttpCall;
 use crate::{
-    Context, HttpRequest, Response, Service, Tables, User,
+    Context, HttpRequest, Response, Service, Source, Tables, User,
     http::wire::{self, Once, Outcome, RequestHead},
+    once::Sender,
     requests::Target,
 };
 
@@ -23,6 +24,11 @@ pub(super) fn run<S: Service>(
     // A client could send a stand-in or a hash from a table, so only nodes may call routes.
     let login = cx.login().and_then(|user| Some(User::from(user.as_str().strip_prefix(wire::USER_PREFIX)?)));
     let login = Some(login.ok_or("only nodes call routes: send an HTTP request")?).filter(|it| !it.as_str().is_empty());
+    let signed_for = login.as_ref().filter(|login| matches!(login.source(), Source::Webhook(_))).map(User::subject);
+    if let Err((status, why)) = S::routes().unwrap_or_default().check_signer(request.path(), signed_for) {
+        cx.answer = Response::from(why).with_status(status).encode(Outcome::Error);
+        return Ok(());
+    }
     cx.http = Some(Box::new(HttpCall { passwords, hashes, tokens, ..HttpCall::default() }));
     match target {
         Target::Query(state) => {
@@ -35,12 +41,12 @@ pub(super) fn run<S: Service>(
             };
         }
         Target::Request(state) | Target::Timer(state) => {
+            cx.identify(&*state, login.clone());
             if let Some(once) = once
                 && replay(cx, login.as_ref(), &once)?
             {
                 return Ok(());
             }
-            cx.identify(&*state, login);
             let response = state.write_route(cx, request);
             match response.status {
                 Some(400..) if !cx.http_call().keeps_changes => {
@@ -56,10 +62,9 @@ pub(super) fn run<S: Service>(
 
 /// Responds with the stored response of an idempotency key, and returns true, if there is one.
 fn replay(cx: &mut Context<'_>, login: Option<&User>, once: &Once) -> Result<bool, String> {
-    // Each source of users has its own share of the stored responses, so the owner keeps the login's source.
-    let owner = User::from(&*format!("{}#{}", login.map_or("login:", User::as_str), once.scope));
+    let sender = Sender { login, user: cx.user.as_ref(), scope: Some(&once.scope) };
     let stored = &cx.framework.as_ref().expect("a request has the framework's state").once;
-    match stored.begin(&once.key, Some(&owner), once.fingerprint.as_bytes())? {
+    match stored.begin(&once.key, sender, once.fingerprint.as_bytes(), cx.time_us())? {
         Ok(answer) => cx.answer = answer.into_owned(),
         Err(keyed) => cx.keyed = Some(keyed),
     }

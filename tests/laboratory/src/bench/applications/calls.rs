@@ -90,7 +90,8 @@ impl HttpCaller {
             headers += &self.page_headers;
         }
         if matches!(self.kind, CallKind::WithKey | CallKind::FromPageWithKey) {
-            headers += &format!("idempotency-key: {:016x}{:016x}\r\n", self.random.next_u64(), self.number);
+            headers +=
+                &format!("idempotency-key: $auto:1800000000:{:016x}{:016x}\r\n", self.random.next_u64(), self.number);
         }
         let body = format!(r#"{{"name":"{name}","amount":{amount}}}"#);
         self.send("POST /v1/call/add", &headers, &body, expected).await.map(drop)
