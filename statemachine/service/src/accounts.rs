@@ -173,6 +173,7 @@ impl Accounts {
     #[doc(hidden)]
     #[must_use]
     pub fn user_of(&self, caller: User) -> Option<User> {
+        crate::user::mark_use_of_visitors();
         if caller.source() == Source::Login { or_panic(self.store().owner(&caller)) } else { Some(caller) }
     }
 

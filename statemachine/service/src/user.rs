@@ -124,23 +124,19 @@ pub enum Access {
     ReadOnly,
 }
 
-/// The linker keeps these bytes only in a module that calls [`Context::visitor`]. `replicator module activate` looks for
-/// them, to recognise a source that still expects its visitors in [`Context::user`].
-static READS_VISITOR: [u8; 17] = *b"rsm-reads-visitor";
+/// Puts a mark into the module, which the linker drops unless a caller of this function is linked. By the missing mark,
+/// the commands recognise a source that still expects its visitors in [`Context::user`].
+pub(crate) fn mark_use_of_visitors() {
+    static MARK: [u8; 17] = *b"rsm-uses-visitors";
+    std::hint::black_box(&MARK);
+}
 
 impl Context<'_> {
     /// Returns the name `login:HASH` of a caller with a login secret, which recognises the same browser again. Anybody
     /// can make any number of secrets, so this is no proof that the caller is welcome: [`Context::user`] is.
     #[must_use]
     pub fn visitor(&self) -> Option<User> {
-        std::hint::black_box(&READS_VISITOR);
-        self.unmarked_visitor()
-    }
-
-    /// Like [`Context::visitor`], for the framework's own code, which must not link [`READS_VISITOR`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unmarked_visitor(&self) -> Option<User> {
+        mark_use_of_visitors();
         self.knows_caller.set(true);
         self.visitor.clone()
     }

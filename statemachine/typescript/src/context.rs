@@ -27,7 +27,7 @@ pub(crate) fn install(native: &Value) {
         native,
         &[
             (c"user", |_| with_context(|cx| cx.user().as_ref().map(User::as_str).into())),
-            (c"visitor", |_| with_context(|cx| cx.unmarked_visitor().as_ref().map(User::as_str).into())),
+            (c"visitor", |_| with_context(|cx| cx.visitor().as_ref().map(User::as_str).into())),
             (c"caller", |_| with_context(|cx| cx.caller().as_deref().into())),
             (c"id", id),
             (c"emit", emit),

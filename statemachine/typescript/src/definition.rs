@@ -123,7 +123,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
         interface["routes"] = json!(routes);
     }
     interface["admission"] = true.into();
-    interface["reads_visitor"] = crate::loader::READS_VISITOR.get().into();
+    interface["uses_visitors"] = (accounts.is_some() || crate::loader::READS_VISITOR.get()).into();
     let tables = tables.without_fragments();
     interface["tables"] = json!({ "migrations": tables.migration_names() });
     let timers = timer_methods(&functions);
