@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use statemachine::{Kind, Output, SessionId, TopicId};
 
 use crate::{
-    User,
+    Time, User,
     fetch::Message,
     http::call::HttpCall,
     once::{Keyed, StoredAnswers},
@@ -182,22 +182,28 @@ impl<'a> Context<'a> {
         (session != SessionId::default()).then(|| hex(&TopicId::of_name(&hex(&session.0)).0))
     }
 
-    /// Returns the timestamp of the log entry, in milliseconds since 1970. In a query, the timestamp is at most two
-    /// seconds old, and a live query that reads it is re-evaluated as time advances.
+    /// Returns the time of the log entry. In a query, the time is at most two seconds old, and a live query that reads
+    /// it is re-evaluated as time advances.
+    #[must_use]
+    pub fn now(&self) -> Time {
+        Time::of_entry(self.now_ms())
+    }
+
+    /// Returns [`Context::now`] in milliseconds since 1970.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         statemachine::parts::depends_on_time();
         self.entry.time_us.div_euclid(1_000)
     }
 
-    /// Returns a random number generator, seeded from the log entry: unpredictable, but identical on every replica. In
-    /// queries the seed is constant, so all queries get the same numbers, except in routes.
+    /// Returns a random number generator, seeded from the log entry: unpredictable, but identical on every replica. A
+    /// query gets its seed from the node that answers it, and a live query keeps that seed while it has watchers.
     pub fn random(&mut self) -> &mut impl Rng {
         let (entry, timer, is_query) = (self.entry, self.timer, self.framework.is_none());
         self.random.get_or_insert_with(|| {
             let mut seed = [0; 32];
+            seed[..16].copy_from_slice(&entry.seed);
             if !is_query {
-                seed[..16].copy_from_slice(&entry.seed);
                 seed[16..24].copy_from_slice(&entry.index.to_le_bytes());
                 seed[24..].copy_from_slice(&part(entry.kind, entry.session, timer).to_le_bytes());
             }
@@ -212,7 +218,8 @@ impl<'a> Context<'a> {
         self.random = Some(ChaCha12Rng::from_seed(seed));
     }
 
-    /// Whether nobody can predict the call's random numbers. False in queries, except in routes.
+    /// Whether nobody can predict the call's random numbers. False in queries, except in routes: watchers share
+    /// a live query's seed, and a node of 0.8 gives zeros.
     #[doc(hidden)]
     #[must_use]
     pub fn has_entropy(&self) -> bool {
@@ -222,10 +229,10 @@ impl<'a> Context<'a> {
     /// Returns a new random id that nobody can guess: 32 hexadecimal digits.
     ///
     /// # Panics
-    /// In a query other than a route. Such queries would all get the same ids.
+    /// In a query other than a route. Several queries could get the same ids.
     #[track_caller]
     pub fn id(&mut self) -> String {
-        assert!(self.has_entropy(), "a query can't create an id: all queries would get the same one");
+        assert!(self.has_entropy(), "a query can't create an id: other queries could get the same one");
         let mut bytes = [0; 16];
         self.random().fill_bytes(&mut bytes);
         hex(&bytes)

@@ -118,6 +118,7 @@ pub mod setup;
 pub mod sql;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
+mod time;
 mod timers;
 mod user;
 
@@ -137,6 +138,7 @@ pub use crate::{
     http::messages::{FormPart, HttpRequest, Response, Webhook},
     interface::Interface,
     saved::Saved,
+    time::{Time, TimeError},
     timers::TimerId,
     user::{Access, Profile, Source, User},
 };

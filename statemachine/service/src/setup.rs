@@ -6,9 +6,15 @@
 
 use rand::{Rng, SeedableRng as _, rngs::ChaCha12Rng};
 
-use crate::context::hex;
+use crate::{Time, context::hex};
 
-/// Returns the time of the log entry, in milliseconds since 1970.
+/// Returns the time of the log entry.
+#[must_use]
+pub fn now() -> Time {
+    Time::of_entry(now_ms())
+}
+
+/// Returns [`now`] in milliseconds since 1970.
 #[must_use]
 pub fn now_ms() -> i64 {
     statemachine::setup::time_us().div_euclid(1_000)

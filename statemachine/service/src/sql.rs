@@ -20,6 +20,7 @@
 //! | Rust | SQL |
 //! |---|---|
 //! | integers, `bool` | integer |
+//! | [`Time`](crate::Time) | integer of milliseconds since 1970 |
 //! | `f32`, `f64` | real |
 //! | strings, variants without data | text |
 //! | `Vec<u8>`, `[u8; N]` | blob |
@@ -73,6 +74,7 @@ pub use self::{
     statements::{
         columns::{RowUse, find_column, is_similar, json_text},
         dependencies::follow_tables,
+        forms::record_forms,
         functions::{changes, last_insert_rowid, total_changes},
         prepared::with_statement,
         rules::lock_workflow_tables,

@@ -83,10 +83,13 @@ impl Scope {
         Self::begin(false, Some(entry.time_us), Some(seed))
     }
 
-    pub(super) fn of_query(time_us: i64) -> Self {
+    /// Begins a query. The seed differs from the seed of `Context::random`.
+    pub(super) fn of_query(time_us: i64, query_seed: [u8; 16]) -> Self {
+        let mut seed = [0xff; 32];
+        seed[..16].copy_from_slice(&query_seed.map(|byte| !byte));
         #[cfg(target_arch = "wasm32")]
         super::statements::keys::begin(true);
-        Self::begin(true, Some(time_us), Some([0xff; 32]))
+        Self::begin(true, Some(time_us), Some(seed))
     }
 
     /// Begins the creation or the restore of a state.

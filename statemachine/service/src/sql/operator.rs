@@ -14,7 +14,7 @@ use super::{
     migrations::{self, backfills, losses::Losses},
     operator_script::Script,
     schema,
-    statements::{prepared::check_parameter_count, scans},
+    statements::{forms, prepared::check_parameter_count, scans},
     tables::Store,
 };
 use crate::context::{One, json};
@@ -28,6 +28,8 @@ enum OperatorCall {
     Sql(Script),
     #[serde(rename = "$tables")]
     Tables {},
+    #[serde(rename = "$forms")]
+    Forms {},
     #[serde(rename = "$stage")]
     Stage(Stage),
     #[serde(rename = "$import_file")]
@@ -148,6 +150,7 @@ fn read_or_write(store: &Store, call: OperatorCall) -> Result<String> {
     match call {
         OperatorCall::Sql(script) => script.run(database),
         OperatorCall::Migrations { counts } => Ok(ok(&describe_migrations(counts, &store.notes.risks)?)),
+        OperatorCall::Forms {} => Ok(ok(&forms::find_mistakes(connection, statements)?)),
         OperatorCall::Tables {} => {
             let mut answer = describe_migrations(false, &[])?;
             answer["tables"] = json!(schema::tables(connection)?);

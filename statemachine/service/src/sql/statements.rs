@@ -2,6 +2,7 @@
 
 pub(super) mod columns;
 pub(super) mod dependencies;
+pub(super) mod forms;
 pub(super) mod functions;
 #[cfg(target_arch = "wasm32")]
 pub(super) mod keys;

@@ -87,11 +87,11 @@ impl Tables {
 
     /// Lets a query read the database until the returned guard is dropped.
     pub(crate) fn enter_query(&self, entry: &Entry) -> Option<Scope> {
-        self.enter_query_at(entry.time_us)
+        self.0.as_ref().map(|store| store.select(Scope::of_query(entry.time_us, entry.seed)))
     }
 
     pub(crate) fn enter_query_at(&self, time_us: i64) -> Option<Scope> {
-        self.0.as_ref().map(|store| store.select(Scope::of_query(time_us)))
+        self.0.as_ref().map(|store| store.select(Scope::of_query(time_us, [0; 16])))
     }
 
     /// Whether the current call of the service `S` has changed no table.

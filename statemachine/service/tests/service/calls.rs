@@ -129,7 +129,7 @@ fn each_call_has_random_numbers_of_its_own() {
     let rung = &bell.state().rung;
     assert_eq!(names(rung), ["a", "b"]);
     assert_ne!(rung[0].1, rung[1].1);
-    assert_eq!(bell.query(r#""lot""#), Ok(lot), "queries have the same ones each time");
+    assert_ne!(bell.query(r#""lot""#), Ok(lot), "two queries have the same numbers");
 }
 
 #[test]

@@ -10,5 +10,6 @@ mod keys;
 mod methods;
 mod routes;
 mod tables;
+mod time;
 mod timers;
 mod webhooks;

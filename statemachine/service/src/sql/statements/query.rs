@@ -3,11 +3,14 @@
 use rusqlite::{Connection, Row, types::Value};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{dependencies, parameters, rows};
-use crate::sql::{
-    Error, Result, call,
-    database::{fatal_error, prevent_commit},
-    operator, with_statement,
+use super::{dependencies, forms::record_forms, parameters, rows};
+use crate::{
+    sql::{
+        Error, Result, call,
+        database::{fatal_error, prevent_commit},
+        operator, with_statement,
+    },
+    time::in_sql_form,
 };
 
 /// A statement with its parameters.
@@ -16,12 +19,14 @@ use crate::sql::{
 pub struct Query<'a> {
     sql: &'a str,
     parameters: Result<Vec<Value>>,
+    /// The indexes of the parameters that have a [`Time`](crate::Time).
+    times: Vec<usize>,
 }
 
 /// Creates a query from text that is only known at run time. Prefer [`sql!`](crate::sql!), whose statements are
 /// checked and prepared in advance. Never put users' values into the text: [bind](Query::bind) them.
 pub fn query(sql: &str) -> Query<'_> {
-    Query { sql, parameters: Ok(Vec::new()) }
+    Query { sql, parameters: Ok(Vec::new()), times: Vec::new() }
 }
 
 /// Gives `run` rusqlite's connection, within the current call's transaction.
@@ -49,7 +54,9 @@ impl Query<'_> {
     /// Adds the next parameter.
     pub fn bind<T: Serialize + ?Sized>(mut self, value: &T) -> Self {
         if let Ok(values) = &mut self.parameters {
-            match parameters::convert(value) {
+            let (converted, is_time) = in_sql_form(|| parameters::convert(value));
+            self.times.extend(is_time.then_some(values.len()));
+            match converted {
                 Ok(value) => values.push(value),
                 Err(error) => self.parameters = Err(error.at(format_args!("parameter {}", values.len() + 1))),
             }
@@ -111,6 +118,7 @@ impl Query<'_> {
     /// Runs the statement, and passes rows to `visit` as long as it returns true.
     fn run(self, visit: &mut dyn FnMut(&Row<'_>) -> Result<bool>) -> Result<()> {
         let parameters = self.parameters?;
+        record_forms(self.sql, &parameters, &self.times);
         with_statement(self.sql, |statement| {
             operator::bind(statement, &parameters)?;
             let is_write = !statement.readonly();

@@ -13,7 +13,10 @@ use serde::{
 };
 
 use super::{columns::is_similar, nested_json::NestedJson};
-use crate::sql::{Error, Result, RowUse, json_text};
+use crate::{
+    sql::{Error, Result, RowUse, json_text},
+    time::in_sql_form,
+};
 
 /// Deserialises a row. If a column fails, retries it with a slower reader that accepts JSONB, and 0 and 1 as booleans
 /// in JSON.
@@ -21,7 +24,8 @@ pub(crate) fn convert<T: DeserializeOwned>(row: &Row<'_>) -> Result<T> {
     let (count, failed) = (row.as_ref().column_count(), &RefCell::new(Vec::new()));
     loop {
         let known = failed.borrow().len();
-        let converted = T::deserialize(Columns { row, count, next: 0, guesses_json: true, fields: &[], failed });
+        let columns = Columns { row, count, next: 0, guesses_json: true, fields: &[], failed };
+        let (converted, _) = in_sql_form(|| T::deserialize(columns));
         if converted.is_ok() || failed.borrow().len() == known {
             return converted;
         }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod erasure;
+mod forms;
 pub(crate) mod imports;
 mod judge;
 mod live;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Debug};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use service::{sql, testing::Harness};
+use service::{Time, sql, testing::Harness};
 
 use crate::tables::Library;
 
@@ -122,4 +122,18 @@ fn nested_rows_are_read_as_sqlite_writes_them() {
         }
         assert!(sql::query("select 1 id, 2 id").fetch_one::<serde_json::Value>().unwrap_err().to_string().contains("two columns id"));
     });
+}
+
+#[test]
+fn time_is_an_integer_in_sql_and_is_read_from_older_texts() {
+    let time: Time = "2027-01-05T10:15:00Z".parse().unwrap();
+    Harness::<Library>::new().with_tables(|| {
+        round_trip(time, "integer");
+        round_trip(Some(time), "integer");
+        round_trip(BTreeMap::from([(time, time)]), "text");
+        assert_eq!(sql!("select ? = ? ->> 0", time, [time]).fetch_one(), Ok(true));
+        let texts = sql!("select '2027-01-05 10:15:00', '2027-01-05T11:15:00+01:00', avg(?)", time);
+        assert_eq!(texts.fetch_one(), Ok((time, time, time)));
+    });
+    assert_eq!(json!(time), "2027-01-05T10:15:00.000Z");
 }
