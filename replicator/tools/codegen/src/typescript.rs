@@ -10,7 +10,7 @@ use super::{
 };
 
 /// The runtime library, which is the same in each client. The presence of its first file identifies a generated client.
-const LIBRARY: [(&str, &str); 13] = [
+const LIBRARY: [(&str, &str); 14] = [
     ("replicator.d.ts", include_str!("../libraries/typescript/replicator.d.ts")),
     ("replicator.js", include_str!("../libraries/typescript/replicator.js")),
     ("accounts.d.ts", include_str!("../libraries/typescript/accounts.d.ts")),
@@ -21,6 +21,7 @@ const LIBRARY: [(&str, &str); 13] = [
     ("events.js", include_str!("../libraries/typescript/events.js")),
     ("exchange.js", include_str!("../libraries/typescript/exchange.js")),
     ("json.js", include_str!("../libraries/typescript/json.js")),
+    ("logouts.js", include_str!("../libraries/typescript/logouts.js")),
     ("stream.js", include_str!("../libraries/typescript/stream.js")),
     ("subscriptions.js", include_str!("../libraries/typescript/subscriptions.js")),
     ("tabs.js", include_str!("../libraries/typescript/tabs.js")),

@@ -107,8 +107,14 @@ export declare class Cluster {
    * Returns the user.
    */
   logIn(token?: string): Promise<string>;
-  /** Logs this browser out. */
+  /** Logs this browser out, and reloads its pages: see `onLogout`. */
   logOut(): Promise<void>;
+  /**
+   * When a page's user has gone, by a logout in any tab or because the cluster has ended the login, the page is
+   * reloaded. With a `handler`, it isn't: the handler must remove the user's data, and live queries then deliver their
+   * results again. It may be called twice for one logout, and only in pages. Returns a function that removes it.
+   */
+  onLogout(handler: () => void): () => void;
   /**
    * Subscribes to the events of a topic, from now on or after the log position `after`. All events arrive in order,
    * even if the nodes are unreachable for a while. If the user may not follow the topic, or no longer, throws an error

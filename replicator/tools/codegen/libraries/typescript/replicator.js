@@ -10,6 +10,7 @@ import { Endpoints } from "./endpoints.js";
 import { Events } from "./events.js";
 import { exchange, SILENCE_MS, UPLOAD_BYTES_PER_MS } from "./exchange.js";
 import { stringify } from "./json.js";
+import { onLogout } from "./logouts.js";
 import "./stream.js"; // Browsers load these modules earlier if they are named here.
 import { subscriptionKey } from "./subscriptions.js";
 import "./tabs.js";
@@ -182,7 +183,12 @@ export class Cluster {
     if (answer.ok === null) throw new Error(`this page has moved to a node on another host: open ${current} to log in`);
   }
 
-  /** Logs this browser out. */
+  /** Calls `handler` when the page's user has gone, instead of reloading the page. Returns a function that removes it. */
+  onLogout(/** @type {() => void} */ handler) {
+    return onLogout(handler);
+  }
+
+  /** Logs this browser out, and reloads its pages: see `onLogout`. */
   async logOut() {
     await this.#ask("logout", {}, { key: "" });
     this.#connection.renew();
@@ -212,6 +218,7 @@ export class Cluster {
     const headers = { ...this.#headers(), "content-type": "application/json", heartbeats: "1", ...(key && { "idempotency-key": key }) };
     const request = { headers, body: stringify(this.#encode(method, args)), credentials: this.#endpoints.credentials };
     const end = Date.now() + (deadline ?? this.#options.deadline ?? 30_000) + request.body.length / UPLOAD_BYTES_PER_MS;
+    this.#connection.look(); // Another tab may have logged in, so that the response has a user's data.
     await this.#endpoints.ready;
     const response = await race(this.#endpoints, path, request, { key, end, signal });
     if (!response.answer) throw new Error(response.why); // from a proxy
