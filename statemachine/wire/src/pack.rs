@@ -24,7 +24,7 @@ pub struct Packed {
     pub files: Vec<PathBuf>,
 }
 
-/// Packs a folder. Equal files produce equal bytes.
+/// Packs a folder, without its [hidden](is_hidden) files and folders. Equal files produce equal bytes.
 ///
 /// # Errors
 /// If the folder has no index page, a file can't be read, or a source file isn't text.
@@ -46,7 +46,10 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
         depth.checked_sub(1).ok_or_else(|| format!("{} has too many folders within folders", folder.display()))?;
     let mut paths = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
-        paths.push(entry.map_err(failed)?.path());
+        let entry = entry.map_err(failed)?;
+        if !is_hidden(&entry.file_name().to_string_lossy()) {
+            paths.push(entry.path());
+        }
     }
     paths.sort();
     for path in paths {
@@ -64,6 +67,12 @@ fn add_folder(packed: &mut Packed, folder: &Path, prefix: &str, depth: usize) ->
         }
     }
     Ok(())
+}
+
+/// True for the name of a file or folder that isn't meant for visitors, such as `.env` or `.git`. RFC 8615 reserves
+/// `.well-known` for public files.
+fn is_hidden(name: &str) -> bool {
+    name.starts_with('.') && name != ".well-known"
 }
 
 /// Converts a page's source files to UTF-8, the charset that nodes declare and that browsers expect of JavaScript

@@ -124,4 +124,16 @@ mod tests {
     fn folder_without_an_index_page_is_refused() {
         assert!(pack::pack(Path::new("/nowhere")).err().unwrap().contains("has no index.html"));
     }
+
+    #[test]
+    fn hidden_files_stay_out_of_a_page() {
+        let folder = tempfile::tempdir().unwrap();
+        let public = [".well-known/security.txt", "a.b/c.css", "index.html"].map(|name| folder.path().join(name));
+        let hidden = [".env", ".git/config", "a.b/.env.local", ".well-known/.key"].map(|name| folder.path().join(name));
+        for file in public.iter().chain(&hidden) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "text").unwrap();
+        }
+        assert_eq!(pack::pack(folder.path()).unwrap().files, public);
+    }
 }
