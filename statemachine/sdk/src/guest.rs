@@ -4,6 +4,7 @@
 use crate::{
     Context, Output, StateMachine,
     context::{Call, USER_FIELD_BYTES_MAX},
+    lines,
     parts::{self, CallKind},
     slot::Slot,
     stream::RestoreStream,
@@ -57,6 +58,7 @@ impl<M: StateMachine> Guest<M> {
         let (call, mut context, request) = Context::split(&self.input[..len]);
         let (machine, output) = (self.slot.get_mut(), &mut self.output);
         output.begin(matches!(call, Call::Request | Call::Timer | Call::TimerFailed));
+        lines::discard_lines(); // The host has already read the lines of `init` and of a restore.
         parts::begin(CallKind::Entry);
         match call {
             Call::Request => machine.apply(&context, request, output),
@@ -74,6 +76,7 @@ impl<M: StateMachine> Guest<M> {
             }
         }
         parts::end(output);
+        lines::end(output);
         output.list()
     }
 
@@ -83,9 +86,11 @@ impl<M: StateMachine> Guest<M> {
         let (call, context, request) = Context::split(&self.input[..len]);
         assert!(call == Call::Request, "a query has the kind of a request");
         self.output.begin(true);
+        lines::discard_lines();
         parts::begin(CallKind::Query);
         self.slot.get().query(&context, request, &mut self.output);
         parts::end(&mut self.output);
+        lines::end(&mut self.output);
         self.output.list()
     }
 

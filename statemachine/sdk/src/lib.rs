@@ -69,6 +69,7 @@
 mod context;
 mod describe;
 mod guest;
+mod lines;
 #[cfg(all(target_arch = "wasm32", feature = "allocator"))]
 mod memory;
 #[cfg_attr(not(target_arch = "wasm32"), allow(dead_code))]
@@ -94,6 +95,7 @@ pub mod testing;
 pub use context::{Context, HEADER_BYTES, Kind, SessionId, USER_BYTES_MAX};
 #[doc(hidden)]
 pub use describe::{Description, SDK_VERSION, describe};
+pub use lines::{discard_lines, log};
 pub use output::{Output, TopicId};
 pub use parts::{changed, depends_on};
 pub use piped::{Piped, RecordReader};

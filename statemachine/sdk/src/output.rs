@@ -153,9 +153,13 @@ impl Output {
         self.record(TAG_PUSH, &to.0, |list| list.extend_from_slice(bytes));
     }
 
-    /// Writes a line to the diagnostic log of each node that executes this call.
+    /// Writes a line for `replicator logs`, like [`log`](crate::log).
     pub fn log(&mut self, line: &str) {
-        self.record(TAG_LOG, &[0; 16], |list| list.extend_from_slice(line.as_bytes()));
+        crate::log(line);
+    }
+
+    pub(crate) fn add_line(&mut self, line: &[u8]) {
+        self.record(TAG_LOG, &[0; 16], |list| list.extend_from_slice(line));
     }
 
     /// Asks the cluster to send an HTTP request, encoded as in `docs/reference/guest-abi.md`. The response is passed to
@@ -242,7 +246,7 @@ mod tests {
         output.begin(true);
         let payloads: Vec<Vec<u8>> = (0..40).map(|len| vec![0xee; len]).collect();
         payloads.iter().for_each(|payload| output.push_to_topic(TopicId([9; 16]), payload));
-        output.log("done");
+        output.add_line(b"done");
         let read: Vec<_> = records(output.list()).collect();
         for (record, payload) in read.iter().zip(&payloads) {
             assert_eq!(*record, (TAG_PUSH, [9; 16], payload.as_slice()));

@@ -155,7 +155,7 @@ mod tests {
             output.begin(true);
             begin(CallKind::Query);
             steps.iter().for_each(|step| step());
-            output.log("before the reply");
+            output.add_line(b"before the reply");
             output.reply_to_all(b"7");
             end(&mut output);
             records(output.list()).any(|(tag, to, _)| tag == TAG_REPLY && to[..2] == [1, 1])

@@ -17,5 +17,5 @@ pub fn refuse(answer: &str) -> ! {
         core::arch::wasm32::unreachable()
     }
     #[cfg(not(target_arch = "wasm32"))]
-    std::panic::resume_unwind(Box::new(crate::testing::Refused(answer.to_owned())))
+    std::panic::resume_unwind(Box::new(crate::testing::Refused::with_lines(answer)))
 }

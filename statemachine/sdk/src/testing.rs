@@ -28,7 +28,16 @@ pub const START_TIME_US: i64 = 1_700_000_000_000_000;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The panic payload of [`refuse`](crate::refuse) in native tests, where the harness catches it to roll the call back.
-pub(crate) struct Refused(pub(crate) String);
+pub(crate) struct Refused(String, Vec<String>);
+
+impl Refused {
+    /// Combines the refusal's `answer` with the lines that the call has logged.
+    pub(crate) fn with_lines(answer: &str) -> Self {
+        let mut logs = Vec::new();
+        crate::lines::drain(&mut |line| logs.push(print_line(line)));
+        Self(answer.to_owned(), logs)
+    }
+}
 
 /// Maximum number of timers that a tick runs, as on a host.
 const TIMERS_MAX: u64 = 1_000;
@@ -170,7 +179,7 @@ impl Outcome {
                 TAG_REPLY => outcome.reply = Some(payload),
                 TAG_PUSH if to.starts_with(&PREFIX) => {}
                 TAG_PUSH => outcome.pushes.push(Push { to, payload }),
-                TAG_LOG => outcome.logs.push(String::from_utf8(payload).expect("log lines are UTF-8")),
+                TAG_LOG => outcome.logs.push(print_line(&payload)),
                 TAG_FETCH => fetches.push(Fetch { id: to, request: payload }),
                 tag => panic!("the SDK writes no records of tag {tag}"),
             }
@@ -349,10 +358,11 @@ impl<M: StateMachine> Harness<M> {
         for number in 1..=TIMERS_MAX {
             let ran = match self.call(Call::Timer, SessionId::default(), number, &[]) {
                 Ok(ran) => ran,
-                Err(Refused(text)) => {
+                Err(Refused(text, logs)) => {
+                    outcome.logs.extend(logs);
                     let reason = format!("refused: {text}");
                     let failed = self.call(Call::TimerFailed, SessionId::default(), number, reason.as_bytes());
-                    failed.unwrap_or_else(|Refused(text)| panic!("the machine doesn't drop a failed timer: {text}"))
+                    failed.unwrap_or_else(|Refused(text, _)| panic!("the machine doesn't drop a failed timer: {text}"))
                 }
             };
             outcome.pushes.extend(ran.pushes);
@@ -397,9 +407,9 @@ impl<M: StateMachine> Harness<M> {
     /// reply.
     fn entry(&mut self, call: Call, session: SessionId, sequence: u64, request: &[u8]) -> Outcome {
         self.begin_entry();
-        self.call(call, session, sequence, request).unwrap_or_else(|Refused(text)| {
+        self.call(call, session, sequence, request).unwrap_or_else(|Refused(text, logs)| {
             let reply = (call == Call::Request).then(|| text.into_bytes());
-            Outcome { session, reply, ..Outcome::default() }
+            Outcome { session, reply, logs, ..Outcome::default() }
         })
     }
 
@@ -430,7 +440,10 @@ impl<M: StateMachine> Harness<M> {
                 self.undo_last_call();
                 Err(*refused)
             }
-            Err(Err(panicked)) => resume_unwind(panicked),
+            Err(Err(panicked)) => {
+                crate::lines::drain(&mut |line| drop(print_line(line)));
+                resume_unwind(panicked)
+            }
         }
     }
 
@@ -452,6 +465,13 @@ impl<M: StateMachine> Harness<M> {
         self.guest.input()[..input.len()].copy_from_slice(&input);
         input.len()
     }
+}
+
+/// Prints a log line, so that `cargo test` shows it if the test fails. Returns the line.
+fn print_line(line: &[u8]) -> String {
+    let line = str::from_utf8(line).expect("log lines are UTF-8");
+    println!("log: {line}");
+    line.to_owned()
 }
 
 /// Creates a guest with this configuration, and restores the snapshot if there is one.

@@ -404,12 +404,9 @@ impl<'a> Context<'a> {
         self.output.push(session, json(&One(E::NAME, event)).as_bytes());
     }
 
-    /// Writes a line to the log messages of every node, unless the request returns an error. The lines of a route
-    /// that responds with an error reach only the node that has the request.
+    /// Writes a line for `replicator logs`, also if the call is later undone. The macros of the crate `log` do the
+    /// same, with a level, and need no context.
     pub fn log(&mut self, line: &str) {
-        if let Some(call) = self.http.as_mut().filter(|call| call.logs.len() < ERROR_BYTES_MAX) {
-            call.logs.extend([&line[..line.floor_char_boundary(ERROR_BYTES_MAX)], "\n"]);
-        }
         self.output.log(line);
     }
 

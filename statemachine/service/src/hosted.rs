@@ -145,6 +145,7 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn init(config: &[u8]) -> Result<Self, String> {
+        crate::logger::install();
         S::routes().map_or(Ok(()), |routes| routes.check())?;
         let (tables, state) = Tables::init(|| S::begin(config))?;
         Ok(Self { state, tables, framework: FrameworkState::default(), coming: Saved::default() })

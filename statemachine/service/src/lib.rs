@@ -105,6 +105,7 @@ mod hosted;
 #[doc(hidden)]
 pub mod http;
 mod interface;
+mod logger;
 mod message_pack;
 #[cfg(not(feature = "sql"))]
 mod no_tables;

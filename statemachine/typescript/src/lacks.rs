@@ -1,8 +1,7 @@
 //! Logs a one-time warning when a script uses a feature that the engine lacks (see `runtime/globals/lacks.js`).
 //!
 //! The set of logged lines is in the module's memory, so all replicas agree on it, and it is rolled back with a call.
-//! So a refused request, whose log output is dropped, doesn't suppress the warning. Queries can't change the set, and
-//! repeat the warning until a request has logged it.
+//! Queries can't change the set. So they and refused requests repeat the warning until a request has committed it.
 
 use std::cell::RefCell;
 

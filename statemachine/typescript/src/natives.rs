@@ -46,8 +46,7 @@ fn log(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn write_log(line: &str) {
     match call::phase() {
         Phase::Build | Phase::Tool => LOGS.with_borrow_mut(|logs| logs.push(line.to_owned())),
-        // `rsm_init` has no output.
-        _ => drop(call::try_with_context(|cx| cx.log(line))),
+        _ => statemachine::log(line),
     }
 }
 

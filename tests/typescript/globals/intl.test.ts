@@ -37,12 +37,12 @@ test("a lack is logged once, and a call that is undone doesn't count", async () 
   const { read, write } = service.anonymous;
   const code = "for (const _ of [1, 2]) 'Segmenter' in Intl";
   await expect(write({ code: `${code}; throw 1` })).rejects.toThrow();
-  const counts = [];
+  const counts = [(await service.logs()).length];
   for (const call of [read, read, write, write, read]) {
     await call({ code });
     counts.push((await service.logs()).length);
   }
-  expect(counts).toEqual([1, 1, 1, 0, 0]);
+  expect(counts).toEqual([1, 1, 1, 1, 0, 0]);
 });
 
 test("a lack in init is logged by the first request", async () => {

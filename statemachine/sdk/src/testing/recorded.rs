@@ -53,7 +53,7 @@ impl<M: StateMachine> Harness<M> {
         }
         match self.apply(call, &context, &request) {
             Ok(outcome) => outcome.reply().to_vec(),
-            Err(Refused(answer)) => answer.into_bytes(),
+            Err(Refused(answer, _)) => answer.into_bytes(),
         }
     }
 }

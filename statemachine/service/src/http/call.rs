@@ -5,7 +5,7 @@ mod route;
 mod secrets;
 mod webhook;
 
-use std::{cell::RefCell, mem};
+use std::cell::RefCell;
 
 use super::wire::{self, Hashed, Need, Outcome, ResponseHead};
 use crate::{
@@ -28,8 +28,6 @@ pub(crate) struct HttpCall {
     tokens: Vec<String>,
     taken_tokens: usize,
     keeps_changes: bool,
-    /// The call's first log lines, which the response carries if the call is rolled back.
-    pub(crate) logs: String,
 }
 
 /// Executes an encoded HTTP request.
@@ -67,10 +65,6 @@ impl Context<'_> {
             }
             head = ResponseHead { status: head.status, ..ResponseHead::default() };
             body = format!("this error's response is too long: a rollback can carry only {ERROR_BYTES_MAX} bytes");
-        }
-        head.logs = mem::take(&mut self.http_call().logs);
-        while let Some(excess @ 1..) = encode(&head, &body).len().checked_sub(ERROR_BYTES_MAX) {
-            head.logs.truncate(head.logs.floor_char_boundary(head.logs.len().saturating_sub(excess)));
         }
         statemachine::refuse(&encode(&head, &body))
     }

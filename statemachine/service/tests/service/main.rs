@@ -7,6 +7,7 @@ mod dependencies;
 mod guide;
 mod init;
 mod keys;
+mod logs;
 mod methods;
 mod routes;
 mod tables;

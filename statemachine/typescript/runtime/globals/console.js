@@ -1,10 +1,10 @@
-// `console`, which writes to the node's log.
+// `console`, whose lines `replicator logs` shows.
 
 import { native } from "../native.js";
 import { format, inspect } from "./inspect.js";
 
 /**
- * Makes a method of `console`. The node's log has one level for modules, so a prefix tells the levels apart.
+ * Makes a method of `console`. A line's prefix gives it its level (docs/reference/guest-abi.md).
  * @param {string} prefix
  * @returns {(...values: unknown[]) => void}
  */
@@ -17,7 +17,7 @@ const log = logger("");
 export const console = {
   log,
   info: log,
-  debug: log,
+  debug: logger("debug: "),
   group: log,
   groupCollapsed: log,
   groupEnd() {},
@@ -28,6 +28,6 @@ export const console = {
   table: (/** @type {unknown} */ rows) => log(rows),
   /** @type {(condition?: unknown, ...values: unknown[]) => void} */
   assert(condition, ...values) {
-    if (!condition) logger(values.length ? "assertion failed: " : "assertion failed")(...values);
+    if (!condition) logger(values.length ? "error: assertion failed: " : "error: assertion failed")(...values);
   },
 };

@@ -1,7 +1,7 @@
 // The globals that a service has besides those of the language. The editor flags all others, such as `setInterval`
 // and `process`: use the context of a method instead.
 
-/** Writes to the log of every node that executes the call. `replicator dev` shows these lines. */
+/** Writes lines that `replicator logs` and `replicator dev` show, also if the call is later undone. */
 declare const console: {
   log(...values: unknown[]): void;
   info(...values: unknown[]): void;

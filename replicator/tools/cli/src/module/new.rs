@@ -230,7 +230,7 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
             let service = sdk.map_or_else(|| "statemachine/service".into(), |sdk| sdk.with_file_name("service"));
             let (path, sql) = (path(&service), if template.has_tables { ", \"sql\"" } else { "" });
             format!(
-                "service = {{ path = {path}, features = [\"allocator\"{sql}] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\""
+                "service = {{ path = {path}, features = [\"allocator\"{sql}] }}\nserde = {{ version = \"1\", features = [\"derive\"] }}\nschemars = \"1\"\nlog = \"0.4\""
             )
         }
     };
@@ -239,7 +239,8 @@ fn fill(folder: &Path, name: &str, wasm: &str, sdk: Option<&Path>, template: &Te
     let service = interface.as_ref().map(codegen::service_name).unwrap_or_default();
     let filled = |text: &str| {
         let text = text.replace("{name}", name).replace("{Service}", &service);
-        text.replace("{wasm}", wasm).replace("{dependencies}", &dependencies)
+        let logging = if bytes { "`statemachine::log`" } else { "`log::info!` and the other macros of that crate" };
+        text.replace("{logging}", logging).replace("{wasm}", wasm).replace("{dependencies}", &dependencies)
     };
     template.files.iter().try_for_each(|(file, text)| write(&folder.join(file), filled(text)))?;
     write(&folder.join("Cargo.toml"), filled(include_str!("template/Cargo.toml.in")))?;

@@ -56,7 +56,10 @@ impl Context<'_> {
         let need = Need { password, hash: hash.map(str::to_owned) };
         match call.hashes.iter().find(|hashed| hashed.need == need) {
             Some(hashed) => Ok(hashed.hash.clone()),
-            None if self.framework.is_some() => statemachine::refuse(&json(&Outcome::Needs(need))),
+            None if self.framework.is_some() => {
+                statemachine::discard_lines(); // The node calls the handler again, which repeats them.
+                statemachine::refuse(&json(&Outcome::Needs(need)))
+            }
             // A query has nothing to roll back, so it runs to its end, and its response is dropped.
             None => {
                 call.need.borrow_mut().get_or_insert(need);
