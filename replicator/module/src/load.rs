@@ -56,6 +56,9 @@ pub const TABLE_ELEMENTS_MAX: u64 = 100_000;
 /// Maximum number of data segments, and separately of element segments.
 pub const SEGMENTS_MAX: usize = 10_000;
 
+/// Ends the errors about a module's size, which a debug build of a small service can exceed.
+pub const DEBUG_ADVICE: &str = "If it is a debug build, use `cargo build --release` instead";
+
 pub fn is_called_by_host(name: &str) -> bool {
     FUNCTIONS.iter().any(|function| function.0 == name)
 }
@@ -230,7 +233,7 @@ pub fn examine(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
 pub fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     if bytes.len() > MODULE_BYTES_MAX {
         return Err(LoadError::Form(format!(
-            "the module has {} bytes, at most {MODULE_BYTES_MAX} are taken; strip it, and build it for size",
+            "the module has {} bytes, at most {MODULE_BYTES_MAX} are taken; strip it, and build it for size. {DEBUG_ADVICE}",
             bytes.len()
         )));
     }
@@ -408,7 +411,7 @@ fn at_most(what: &str, found: u64, max: u64) -> Result<(), LoadError> {
 
 /// Formats the error for a module that exceeds a limit. `part` names what the author must simplify.
 fn too_many(what: &str, found: u64, max: u64, part: &str) -> String {
-    format!("the module has {found} {what}, at most {max} are taken; split or simplify {part}")
+    format!("the module has {found} {what}, at most {max} are taken; split or simplify {part}. {DEBUG_ADVICE}")
 }
 
 fn at_most_pages(pages: u64, max: u64) -> Result<(), LoadError> {

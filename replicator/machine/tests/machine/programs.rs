@@ -130,7 +130,7 @@ fn module_beyond_the_first_limits_is_activated_from_level_5_on() {
         assert_eq!(node_at(1, &large).machine.active_module(), Some(hash(&large)), "a cluster can begin with it");
     };
     let switch = "(func $parse {{1500 block }} {{1500 end }})";
-    let nesting = r#"1500 blocks within blocks, at most 1024 are taken; split or simplify the function "parse""#;
+    let nesting = r#"1500 blocks within blocks, at most 1024 are taken; split or simplify the function "parse". If it is a debug build, use `cargo build --release`"#;
     for (fields, words) in [
         (switch, nesting),
         // The code of this one is compiled already.
