@@ -165,14 +165,14 @@ impl StoredAnswers {
         });
         let keyed = Keyed { of_login: OwnedKey::new(login, scope, key), of_account, request: hash(request) };
         // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
-        let owned = keyed.of_account.iter().map(|owner| &owner.key).chain([&keyed.of_login]);
-        let mut stores = owned.filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
-        let kept = stores.clone().find_map(|(store, key)| store.ring.find(key));
+        let owned = [keyed.of_account.as_ref().map(|owner| &owner.key), Some(&keyed.of_login)];
+        let stores = || owned.iter().flatten().filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
+        let kept = stores().find_map(|(store, key)| store.ring.find(key));
         let kind = KeyKind::of(key.as_bytes()) as usize;
         match kept.or_else(|| self.find_without_owner(key)) {
             Some(kept) if kept.request == keyed.request => Ok(Ok(kept.answer)),
             Some(_) => Err(format!("the key {key:?} was used for another request")),
-            None if stores.any(|(store, key)| store.spent[kind].contains(key, now_us)) => {
+            None if stores().any(|(store, key)| store.spent[kind].contains(key, now_us)) => {
                 Err(format!("{KEY_SPENT}, and its answer is no longer stored"))
             }
             None if self.store_of(keyed.key()).is_some_and(|store| store.spent[kind].is_full(now_us)) => {
