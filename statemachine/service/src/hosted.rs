@@ -81,6 +81,7 @@ impl<S: Service> Hosted<S> {
     }
 
     fn take_over(&mut self, schema: u32, mut saved: Saved) -> Result<(), String> {
+        S::check_arguments()?;
         self.framework.restore(&mut saved, S::timer_methods())?;
         if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);
@@ -147,6 +148,7 @@ impl<S: Service> StateMachine for Hosted<S> {
     fn init(config: &[u8]) -> Result<Self, String> {
         crate::logger::install();
         S::routes().map_or(Ok(()), |routes| routes.check())?;
+        S::check_arguments()?;
         let (tables, state) = Tables::init(|| S::begin(config))?;
         Ok(Self { state, tables, framework: FrameworkState::default(), coming: Saved::default() })
     }

@@ -3,8 +3,13 @@
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, transform::transform_subschemas};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use statemachine_wire::passwords;
 
 use crate::{Event, Service, http::wire::RouteSettings};
+
+/// The name that stands for the query `topics` if the service has none. No method has this name, so nodes refuse every
+/// topic, and nobody can replay the events that an earlier version has sent.
+pub const NO_TOPICS: &str = "$nobody";
 
 /// The description of a service.
 #[derive(Serialize)]
@@ -14,8 +19,7 @@ pub struct Interface {
     methods: Vec<Method>,
     events: Vec<EventType>,
     /// The query that decides whether a user may subscribe to a topic.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    topics: Option<&'static str>,
+    topics: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     webhooks: Vec<WebhookMethod>,
     /// Present if the service has routes or webhooks. Nodes then call the method `$routes` for both.
@@ -88,7 +92,7 @@ impl Interface {
             version: S::VERSION,
             methods: Vec::new(),
             events: Vec::new(),
-            topics: None,
+            topics: NO_TOPICS,
             webhooks: Vec::new(),
             routes: S::routes(),
             logged_in: None,
@@ -117,7 +121,7 @@ impl Interface {
     /// Sets the query that decides whether a user may subscribe to a topic.
     #[doc(hidden)]
     pub fn topics(&mut self, query: &'static str) {
-        self.topics = Some(query);
+        self.topics = query;
     }
 
     /// Adds a `#[webhook]` method. If `unsigned`, it also accepts requests without a verified signature.
@@ -163,6 +167,16 @@ impl Describing<'_> {
         self.method.fails = Some(schema_of::<E>(self.schemas));
         self
     }
+}
+
+/// Checks that the argument `name` of the request `method` has no password. See [`passwords`].
+///
+/// # Errors
+/// If the argument or a field in it is called like a password, and isn't in `fit_for_log`.
+pub fn check_argument<T: JsonSchema>(method: &str, name: &str, fit_for_log: &[&str]) -> Result<(), String> {
+    let mut schemas = SchemaSettings::draft2020_12().into_generator();
+    let schema = schemas.subschema_for::<T>();
+    passwords::check_argument(method, name, schema.as_value(), schemas.definitions(), fit_for_log)
 }
 
 fn schema_of<T: JsonSchema>(schemas: &mut SchemaGenerator) -> Schema {

@@ -37,6 +37,12 @@
 //!         &self.seats
 //!     }
 //!
+//!     /// Everybody may hear of free seats.
+//!     #[topics]
+//!     fn may_follow(&self, topic: String) -> bool {
+//!         topic == "seats"
+//!     }
+//!
 //!     #[timer]
 //!     fn release(&mut self, cx: &mut Context, seat: String) {
 //!         if self.seats.get(&seat).is_some_and(|booking| !booking.paid) {
@@ -69,7 +75,7 @@
 //! | `&self` | a query: one replica answers it |
 //! | `#[timer]` | a timer, which [`Context::after`] calls once, [`Context::every`] again and again, and `Context::at` by the calendar |
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
-//! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; without it, everybody may subscribe to all topics |
+//! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; a service with events needs it |
 //! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
 //! | `#[routes]` | gets each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`]: with `&self` for GET and HEAD, with `&mut self` for other verbs |
 //! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider, or sends its token; an `Err` refuses the user, and an [`Access`] limits what the user may do |
@@ -78,6 +84,9 @@
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
 //! needs the feature `accounts`. If the service has tables, add `numbered_users`: users are then like `account:#17`, and
 //! don't show the account's name.
+//!
+//! Requests are logged, so none may have an argument or a field in it that is called like a password.
+//! `#[service(fit_for_log = ["METHOD.NAME"])]` lists the exceptions.
 //!
 //! `#[service(tables = "FOLDER")]` gives it SQL tables, beside its fields or instead of them. That needs the feature
 //! `sql`, and the module `sql` explains it.
@@ -193,6 +202,13 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
         Self::TIMER_METHODS
     }
 
+    /// Checks that no request takes a password. Only the schemas of its arguments show their fields, so the compiler
+    /// can't check that.
+    #[doc(hidden)]
+    fn check_arguments() -> Result<(), String> {
+        Ok(())
+    }
+
     /// Creates the initial state.
     ///
     /// # Errors
@@ -279,9 +295,11 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
 pub mod __private {
     pub use serde::{self, de::MapAccess};
     pub use statemachine::export;
+    pub use statemachine_wire::passwords;
 
     pub use crate::{
         bytes::prepare_bytes,
+        interface::{NO_TOPICS, check_argument},
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Plain, Returned},
     };

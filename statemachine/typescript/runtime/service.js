@@ -13,7 +13,7 @@ import { asType, isRequired, schemaOf, t } from "./types.js";
 /** @typedef {import("replicator").Definition<import("replicator").Methods>} Definition */
 
 const OPTIONS =
-  "app version methods timers workflows webhooks routes events accounts web init topics loggedIn connected disconnected";
+  "app version methods timers workflows webhooks routes events accounts web init topics fitForLog loggedIn connected disconnected";
 /** The names of the methods that nodes call for `topics` and `loggedIn`. */
 const [TOPICS, LOGGED_IN] = ["may_subscribe", "logged_in"];
 
@@ -67,6 +67,10 @@ export function service(definition) {
   const called = calledFunctions(definition);
   const timers = namedFunctions("timers", definition.timers, ["timer", "answer"]);
   const events = eventTypes(definition.events ?? []);
+  if (events.size > 0 && !definition.topics) {
+    const remedy = 'If all are public, add `topics: () => true` to service(). See "Private events" in the changelog';
+    throw new TypeError(`a service with events must say who may get them. ${remedy}`);
+  }
   const description = { app, version, ...describe(called, events, definition), language: "typescript" };
   const plain = createContext(new Map(timers.map(([name, timer]) => [timer, name])), events);
   const workflows = namedFunctions("workflows", definition.workflows, ["workflow"]);
@@ -76,7 +80,7 @@ export function service(definition) {
   const routes = definition.routes ? routeSettings(definition.routes) : hasWebhooks ? {} : null;
   if (definition.routes) functions.push(["$routes", declareRoutes(definition.routes, cx)]);
   engine.declare(
-    JSON.stringify({ app, version, web, accounts, routes, interface: description }),
+    JSON.stringify({ app, version, web, accounts, routes, fit_for_log: definition.fitForLog, interface: description }),
     [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
     cx,
     Refusal,

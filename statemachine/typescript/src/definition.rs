@@ -7,7 +7,11 @@ use std::{
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
-use service::{http::wire::RouteSettings, sql::UserIds};
+use service::{
+    __private::{NO_TOPICS, passwords},
+    http::wire::RouteSettings,
+    sql::UserIds,
+};
 
 use crate::{
     binding::{Arguments, add_functions},
@@ -33,6 +37,8 @@ struct Settings {
     web: Option<String>,
     accounts: Option<UserIds>,
     routes: Option<RouteSettings>,
+    #[serde(default)]
+    fit_for_log: Vec<String>,
     /// The service's interface description, which `rsm_interface` returns after the tables are added.
     interface: Json,
 }
@@ -117,7 +123,11 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
-    let Settings { app, version, web, accounts, routes, mut interface } = settings;
+    let Settings { app, version, web, accounts, routes, fit_for_log, mut interface } = settings;
+    check_arguments(&interface, &fit_for_log)?;
+    if interface["topics"].is_null() {
+        interface["topics"] = NO_TOPICS.into();
+    }
     if let Some(routes) = &routes {
         routes.check()?;
         interface["routes"] = json!(routes);
@@ -139,6 +149,19 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
         Definition { functions, context, refusal, accounts, routes, timers, tables, description, interface };
     DEFINITION.set(Some(Box::leak(Box::new(definition))));
     Ok(json!({ "app": app, "version": version, "web": web }))
+}
+
+/// Checks that no request of the `interface` takes a password.
+fn check_arguments(interface: &Json, fit_for_log: &[String]) -> std::result::Result<(), String> {
+    let fit_for_log: Vec<&str> = fit_for_log.iter().map(String::as_str).collect();
+    let types = interface["$defs"].as_object().ok_or("the interface has no types")?;
+    for request in interface["methods"].as_array().into_iter().flatten().filter(|method| method["kind"] == "request") {
+        for argument in request["arguments"].as_array().into_iter().flatten() {
+            let [method, name] = [request, argument].map(|named| named["name"].as_str().unwrap_or_default());
+            passwords::check_argument(method, name, &argument["schema"], types, &fit_for_log)?;
+        }
+    }
+    Ok(())
 }
 
 fn timer_methods(functions: &[Function]) -> TimerMethods {

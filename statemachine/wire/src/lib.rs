@@ -8,6 +8,7 @@ pub mod compiler;
 pub mod migration_files;
 #[cfg(feature = "files")]
 pub mod pack;
+pub mod passwords;
 #[cfg(feature = "json")]
 pub mod shapes;
 pub mod surrogates;

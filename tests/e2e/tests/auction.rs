@@ -151,14 +151,21 @@ async fn manage_an_account(s: &Scenario, module: &Path) -> Result<()> {
     let mail = timeout(DEFAULT_TIMEOUT, receive_mail(&mail_server)).await.context("no e-mail")??;
     let code = mail.rsplit(' ').next().context("no code")?.to_lowercase();
     browser.evaluate(&phone, &format!("login.elements.code.value = '{code}'")).await?;
+    for tab in [&home, &phone] {
+        browser.evaluate(tab, "window.hasBobsData = true").await?;
+    }
     send_login(&mut browser, &phone, "setPassword", "bob", "battery staple").await?;
     browser.shows(&phone, "offer.hidden", json!(false)).await?;
-    browser.shows(&home, "offer.hidden", json!(true)).await?;
+    // The new password ends the login at home. Each page is reloaded when its user has gone, and not at a login.
+    let state = "[window.hasBobsData === true, offer.hidden]";
+    browser.shows(&home, state, json!([false, true])).await?;
+    browser.shows(&phone, state, json!([true, false])).await?;
     browser.evaluate(&phone, "logout.click()").await?;
-    browser.shows(&phone, "offer.hidden", json!(true)).await?;
+    browser.shows(&phone, state, json!([false, true])).await?;
 
     let client = "Promise.all(['index', 'accounts'].map((file) => import(`${document.baseURI}generated/${file}.js`))).then(([{ Auction }, { Accounts }]) => { \
-                  window.accounts = new Accounts(new Auction()); accounts.watch((name) => (window.user = name)); })";
+                  const auction = new Auction(); auction.cluster.onLogout(() => {}); \
+                  window.accounts = new Accounts(auction); accounts.watch((name) => (window.user = name)); })";
     for tab in [&home, &phone] {
         browser.evaluate(tab, client).await?;
         browser.shows(tab, "window.user", json!(null)).await?;

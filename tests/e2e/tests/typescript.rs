@@ -1,6 +1,8 @@
 //! Tests the commands for services in TypeScript: `module new --typescript`, `module build`, `test` and `dev`. They run
 //! with an empty `PATH`, so they can't use Rust or Node.js.
 
+#[path = "typescript/events.rs"]
+mod events;
 #[path = "typescript/swaps.rs"]
 mod swaps;
 #[path = "typescript/workflows.rs"]

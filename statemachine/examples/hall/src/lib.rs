@@ -165,6 +165,12 @@ impl Hall {
         self.seats.remove(&seat);
         cx.emit(SEATS, &Changed { seat, free: true });
     }
+
+    /// Everybody may follow the seats.
+    #[topics]
+    fn may_follow(&self, topic: String) -> bool {
+        topic == SEATS
+    }
 }
 
 impl Hall {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use syn::{
-    Error, ExprArray, Ident, LitInt, LitStr, Path, Result, Token, Type, parenthesized,
+    Error, ExprArray, Ident, LitInt, LitStr, Path, Result, Token, Type, bracketed, parenthesized,
     parse::{Parse, ParseStream},
 };
 
@@ -23,13 +23,15 @@ pub(crate) struct Arguments {
     pub(crate) tables: Option<LitStr>,
     /// The lists in `routes(paths = […], …)`, by name.
     pub(crate) routes: Option<Vec<(Ident, ExprArray)>>,
+    /// The arguments and fields that are no secrets although they are called like passwords, each as `METHOD.NAME`.
+    pub(crate) fit_for_log: Vec<String>,
 }
 
 impl Parse for Arguments {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut app, mut schema, mut migrations, mut events) = (None, 1, Vec::new(), Vec::new());
         let (mut web, mut accounts, mut has_numbered_users, mut tables) = (None, None, false, None);
-        let (mut routes, span) = (None, input.span());
+        let (mut routes, mut fit_for_log, span) = (None, Vec::new(), input.span());
         while !input.is_empty() {
             let key: Ident = input.parse()?;
             match key.to_string().as_str() {
@@ -74,8 +76,15 @@ impl Parse for Arguments {
                     parenthesized!(inner in input);
                     routes = Some(inner.parse_terminated(parse_route_setting, Token![,])?.into_iter().collect());
                 }
+                "fit_for_log" => {
+                    input.parse::<Token![=]>()?;
+                    let inner;
+                    bracketed!(inner in input);
+                    let names = inner.parse_terminated(<LitStr as Parse>::parse, Token![,])?;
+                    fit_for_log.extend(names.iter().map(LitStr::value));
+                }
                 other => {
-                    let known = "app, schema, migrate_from, events, web, accounts, numbered_users, tables and routes";
+                    let known = "app, schema, migrate_from, events, web, accounts, numbered_users, tables, routes and fit_for_log";
                     return Err(Error::new(key.span(), format!("`{other}` is none of {known}")));
                 }
             }
@@ -91,7 +100,7 @@ impl Parse for Arguments {
         if has_numbered_users && (accounts.is_none() || tables.is_none()) {
             return Err(Error::new(span, "numbered_users needs accounts and tables"));
         }
-        Ok(Self { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes })
+        Ok(Self { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes, fit_for_log })
     }
 }
 

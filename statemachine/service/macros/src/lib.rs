@@ -5,6 +5,7 @@ mod arguments;
 mod calls;
 mod methods;
 mod node_calls;
+mod privacy;
 mod tables;
 mod web;
 
@@ -33,7 +34,10 @@ pub fn service(arguments: TokenStream, item: TokenStream) -> TokenStream {
 
 fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     let (methods, state) = (methods(item)?, &*item.self_ty);
-    let Arguments { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes } = arguments;
+    let Arguments { app, schema, migrations, events, web, accounts, has_numbered_users, tables, routes, .. } =
+        arguments;
+    privacy::check_topics(events, &methods)?;
+    let check_arguments = privacy::check_arguments(&methods, &arguments.fit_for_log)?;
     let web = web.as_ref().map(web::section).transpose()?;
     let user_ids = accounts.as_ref().map(|_| if *has_numbered_users { quote!(Numbered) } else { quote!(Named) });
     let definition = tables.as_ref().map(|folder| tables::definition(folder, user_ids.as_ref()));
@@ -113,6 +117,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
 
             #tables
             #convert_timer
+            #check_arguments
             #routes
 
             fn begin(config: &[u8]) -> ::core::result::Result<Self, ::std::string::String> {
@@ -202,6 +207,9 @@ fn arm(method: &Method, has_tables: bool) -> Tokens {
             if !#uses_self || ::core::mem::size_of::<Self>() == 0 { ::service::sql::follow_tables(); }
         }
     });
+    // Without fields and tables, a permission depends only on its user and the time, so other writes don't delay events.
+    let follow = follow
+        .or_else(|| (method.kind == Kind::Topics && !uses_self).then(|| quote!(::service::depends_on("$topics");)));
     let answered = match method.kind {
         // A timer has no caller, so its result is discarded. An error rolls back the timer's changes.
         Kind::Timer => quote! {

@@ -80,6 +80,12 @@ impl Drawer {
     fn count(&self) -> usize {
         self.files.len()
     }
+
+    /// Everybody may follow the files.
+    #[topics]
+    fn may_follow(&self, topic: String) -> bool {
+        topic == "files"
+    }
 }
 
 fn call(drawer: &mut Harness<Drawer>, request: &Value) -> Result<Value, Value> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use service::{Context, service, setup, testing::Harness};
+use service::{Context, Hosted, service, setup, testing::Harness};
 
 #[derive(Serialize, Deserialize)]
 struct Door {
@@ -54,4 +54,27 @@ fn init_has_the_time_and_random_ids() {
     let Door { built_ms, keys, .. } = door.state();
     assert!((0..10).contains(&(now_ms - built_ms)), "built at {built_ms}, and it is {now_ms}");
     assert_ne!(keys[0], keys[1]);
+}
+
+#[derive(Deserialize, schemars::JsonSchema)]
+#[expect(dead_code, reason = "only the names of the fields matter")]
+struct Guest {
+    password_hint: String,
+    pwd: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct GuardedDoor {}
+
+#[service(app = "door", schema = 1, fit_for_log = ["admit.password_hint"])]
+impl GuardedDoor {
+    fn admit(&mut self, guests: Vec<Guest>) -> usize {
+        guests.len()
+    }
+}
+
+#[test]
+fn service_whose_request_has_a_password_in_a_field_is_rejected() {
+    let refused = statemachine::testing::Harness::<Hosted<GuardedDoor>>::new(b"").err().unwrap();
+    assert!(refused.contains("the request `admit` takes `pwd`"), "{refused}");
 }

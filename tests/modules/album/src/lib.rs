@@ -64,4 +64,10 @@ impl Album {
     fn echo(&self, page: Page) -> Page {
         page
     }
+
+    /// Everybody may follow the uploads.
+    #[topics]
+    fn may_follow(&self, topic: String) -> bool {
+        topic == "uploads"
+    }
 }

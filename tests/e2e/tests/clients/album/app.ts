@@ -24,4 +24,4 @@ const upload = request({ picture: t.bytes }, (cx, { picture }) => {
 const picture = query({}, t.bytes, () => sql`select data from picture`.one(t.bytes));
 const echo = query({ page: Page }, Page, (_, { page }) => page);
 
-export default service({ app: "album", methods: { upload, picture, echo }, events: [Uploaded] });
+export default service({ app: "album", methods: { upload, picture, echo }, events: [Uploaded], topics: () => true });

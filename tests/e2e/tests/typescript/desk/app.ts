@@ -18,6 +18,7 @@ const late = timer({ id: t.int }, (cx, { id }) => {
 export default service({
   app: "desk",
   events: [Seen],
+  topics: () => true,
   timers: { late, told },
   methods: {
     open: request({ text: t.string }, t.int, (cx, { text }) => {

@@ -51,4 +51,5 @@ export default service({
   methods: { add, misfile, remove, count },
   timers: { later, echoed },
   events: [Added],
+  topics: () => true,
 });

@@ -50,6 +50,12 @@ impl Journal {
             .fetch_all::<String>()?;
         Ok(format!("{}{}", self.doubled.get(&writer).unwrap_or(&0), runs.concat()))
     }
+
+    /// Everybody may follow each journal.
+    #[topics]
+    fn may_follow(&self, topic: String) -> bool {
+        topic.starts_with("journal/")
+    }
 }
 
 #[cfg(test)]
