@@ -81,7 +81,6 @@ impl<S: Service> Hosted<S> {
     }
 
     fn take_over(&mut self, schema: u32, mut saved: Saved) -> Result<(), String> {
-        S::check_arguments()?;
         self.framework.restore(&mut saved, S::timer_methods())?;
         if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use service::{Context, Hosted, service, setup, testing::Harness};
+use service::{Context, service, setup, testing::Harness};
 
 #[derive(Serialize, Deserialize)]
 struct Door {
@@ -75,6 +75,6 @@ impl GuardedDoor {
 
 #[test]
 fn service_whose_request_has_a_password_in_a_field_is_rejected() {
-    let refused = statemachine::testing::Harness::<Hosted<GuardedDoor>>::new(b"").err().unwrap();
+    let refused = Harness::<Door>::new().swap::<GuardedDoor>("").err().unwrap();
     assert!(refused.contains("the request `admit` takes `pwd`"), "{refused}");
 }
