@@ -19,7 +19,9 @@ use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
     CostliestCall, History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, ShownEntry, StateDifferences,
-    StrandedRuns, Tally, client_response,
+    StrandedRuns, Tally,
+    check::{find_lost_variables, is_typescript},
+    client_response,
     history::first_entry,
     rehearsal::{assess_takeover, take_over},
     replay::READ_BYTES_MAX,
@@ -309,13 +311,13 @@ impl NewMachine {
 
     fn finish(
         self,
-        old: Machine,
+        mut old: Machine,
         hash: ModuleHash,
-        modules: &Modules,
+        modules: &Arc<Modules>,
         notes: Vec<String>,
     ) -> Result<ModuleComparison, OfflineError> {
         let (old_stats, new_stats) = (old.stats(), self.machine.stats());
-        let mut presenter = Presenter::new(active_module(&self.machine, modules)?);
+        let mut presenter = Presenter::new(active_module(&self.machine, &**modules)?);
         let shown_examples =
             self.differences.examples().iter().map(move |DifferingEntry { entry, old, new, .. }| {
                 Ok([ShownEntry::new(&mut presenter, entry, old)?, ShownEntry::new(&mut presenter, entry, new)?])
@@ -339,11 +341,17 @@ impl NewMachine {
             takeover: self.takeover,
             notes,
         };
-        let reached = ModuleState::of(&mut { self.machine }, modules, &mut |_| {})?;
+        let reached = ModuleState::of(&mut { self.machine }, &**modules, &mut |_| {})?;
+        // The search for variables changes the state, so it gets a copy.
+        let variables = match is_typescript(&compared.old.1) {
+            true => find_lost_variables(&mut copy(&mut old, modules)?)?,
+            false => Vec::new(),
+        };
         compared.states = match compared.compare_states(old, &reached, modules) {
             Err(OfflineError::ModuleRefused(refusal)) => StateComparison::Refused(refusal),
             states => states?,
         };
+        compared.losses.list.extend(variables);
         Ok(compared)
     }
 }

@@ -54,6 +54,7 @@ pub fn rehearse(
     }
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let waiting = WaitingRuns::list(&mut machine)?;
+    let variables = crate::check::find_lost_variables(&mut machine)?;
     // Advance the clock: in a real swap, migrations see the current time, not the last entry's.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let began = Instant::now();
@@ -64,7 +65,8 @@ pub fn rehearse(
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let forced_backfills = crate::check::find_forced_backfills(&kept, &mut machine)?;
     let new = (hash, machine.stats().module_description);
-    let (losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
+    let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
+    losses.list.extend(variables);
     Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 

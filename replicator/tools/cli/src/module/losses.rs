@@ -10,7 +10,8 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::keep_memory_once;
 use replicator_offline::{
-    DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, StrandedRuns, rehearse,
+    DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, Replay, StrandedRuns,
+    check::find_lost_variables, rehearse,
 };
 use replicator_types::{LogIndex, ModuleHash};
 use serde_json::{Value, json};
@@ -49,6 +50,20 @@ async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica),
             history => return Ok((history?, replica)),
         }
     }
+}
+
+/// Downloads the cluster's state, and returns the changed variables that a new instance of its module would lack.
+pub(crate) async fn download_lost_variables(cluster: &ClusterArgs) -> Result<Losses, Failure> {
+    keep_memory_once();
+    let (history, replica) = download(cluster).await?;
+    replica.release_log().await;
+    let until = history.committed().ok_or(OfflineError::Empty)?;
+    on_machine_thread(|| {
+        let bar = output::bar("looking for losses", until.0 + 1, output::ENTRIES);
+        let mut replay = Replay::begin(&history, until, history.modules())?;
+        replay.run_to(until, &mut |at| bar.set_position(at.0))?;
+        Ok(Losses { migrates: false, list: find_lost_variables(replay.machine())? })
+    })
 }
 
 impl LossCheck {
@@ -147,11 +162,15 @@ pub(super) fn loss_text(module: &str, losses: &Losses, runs: &StrandedRuns) -> O
 }
 
 /// Formats each data loss as an indented line.
-pub(super) fn losses_text(losses: &Losses) -> String {
+pub(crate) fn losses_text(losses: &Losses) -> String {
     let lines: String = losses.list.iter().map(|loss| format!("  {}\n", output::escape(&loss.to_string()))).collect();
     let doubt = "  The schemas differ, so a conversion may have moved some of this to another place.\n";
-    let may_have_moved =
-        |loss: &Loss| !matches!(loss.kind, LossKind::Table | LossKind::Column | LossKind::Rows | LossKind::Risk);
+    let may_have_moved = |loss: &Loss| {
+        matches!(
+            loss.kind,
+            LossKind::Field | LossKind::Entries | LossKind::Values | LossKind::Records | LossKind::Bytes
+        )
+    };
     if losses.migrates && losses.list.iter().any(may_have_moved) { lines + doubt } else { lines }
 }
 

@@ -73,12 +73,7 @@ pub(super) fn check(
         run => {
             let (mut first, others) = run?;
             others.coverage.judge(&mut first, workload, report);
-            variables::check(
-                interface,
-                first.machine(),
-                || start_replay(history, others.hash, &others.modules),
-                report,
-            )?;
+            variables::check(first.machine(), || start_replay(history, others.hash, &others.modules), report)?;
             others.judge(&mut first, report);
             tables::check_statements(interface, first.machine(), report)?;
         }

@@ -35,6 +35,7 @@ pub(crate) use self::tables::{find_forced_backfills, find_risks, finish_backfill
 pub use self::{
     floats::FloatFunction,
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
+    variables::{find_lost_variables, is_typescript},
 };
 
 /// The verdict of a check.

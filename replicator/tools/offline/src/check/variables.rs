@@ -1,18 +1,18 @@
-//! Warns if requests mutate the variables of a TypeScript service, which don't survive a module swap.
+//! Finds the variables of a TypeScript service that requests have changed. They don't survive a module swap.
 //!
-//! The first `$variables` request makes the TypeScript engine record all its objects, and each later request returns
-//! the changed objects. These requests modify the module's memory, so they run in a separate replay.
+//! A `$variables` request returns what has changed since the previous one, or else since the module's initialization.
+//! A module built with release 0.8 counts only from the first `$variables` request. These requests modify the module's
+//! memory, so they run on a state machine that isn't compared with the log afterwards.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use replicator_machine::Machine;
+use replicator_machine::{Machine, description::word};
 use replicator_types::User;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{Finding, Report, join_some};
-use crate::{OfflineError, Replay, client_response};
+use crate::{Loss, LossKind, OfflineError, Replay, client_response};
 
 /// The only user that may send `$variables` requests. Its fuel limit grows with the module's memory.
 const OPERATOR: &str = "operator:long:variables";
@@ -40,12 +40,11 @@ struct Changes {
 /// Reports the variables that requests have changed, if `machine` runs a TypeScript service. Reports nothing for other
 /// languages.
 pub(super) fn check<'h>(
-    interface: &str,
     machine: &Machine,
     start_replay: impl FnOnce() -> Result<Replay<'h>, OfflineError>,
     report: &mut Report,
 ) -> Result<(), OfflineError> {
-    if !is_typescript(interface) {
+    if !is_typescript(&machine.stats().module_description) {
         return Ok(());
     }
     let changes = watch(start_replay()?, machine.level())?;
@@ -69,8 +68,25 @@ pub(super) fn check<'h>(
     Ok(())
 }
 
-fn is_typescript(interface: &str) -> bool {
-    serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["language"] == "typescript")
+/// Whether the module with this `description` is a service in TypeScript.
+#[must_use]
+pub fn is_typescript(description: &str) -> bool {
+    word(description, "typescript").is_some()
+}
+
+/// Returns the changed variables that the active module of `machine` would lose in any swap. `machine` then diverges from
+/// the cluster, if it runs a service in TypeScript.
+///
+/// # Errors
+/// If this host can't run the module.
+pub fn find_lost_variables(machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
+    let mut changes = Changes::default();
+    if is_typescript(&machine.stats().module_description) {
+        changes.ask(machine)?;
+    }
+    let loss = |kind, what| Loss { what, kind, count: 1, moved_to: None };
+    let unknown = changes.failure.map(|why| loss(LossKind::Risk, format!("the variables can't be examined: {why}")));
+    Ok(changes.variables.into_iter().map(|name| loss(LossKind::Variable, name)).chain(unknown).collect())
 }
 
 /// Replays the history, whose final feature level is `last_level`, and collects the changed variables. Samples at

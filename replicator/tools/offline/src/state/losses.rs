@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     ModuleState, Packed,
     packed::{FIELDS_MAX, Field, Token, join_by_key},
-    records,
+    records, timers,
 };
 use crate::OfflineError;
 
@@ -39,6 +39,10 @@ pub enum LossKind {
     /// A migration statement that the module reports as potentially destructive. [`Loss::what`] holds the module's
     /// message.
     Risk,
+    /// Repeating timers whose method the new version lacks. [`Loss::what`] holds the method.
+    Timers,
+    /// A top-level variable of a TypeScript service that calls have changed.
+    Variable,
 }
 
 impl LossKind {
@@ -54,6 +58,8 @@ impl LossKind {
             Self::Column => "column",
             Self::Rows => "rows",
             Self::Risk => "risk",
+            Self::Timers => "timers",
+            Self::Variable => "variable",
         }
     }
 }
@@ -81,6 +87,8 @@ impl fmt::Display for Loss {
             LossKind::Table => ["row of this table, which is dropped", "rows of this table, which is dropped"],
             LossKind::Column => ["value of this column, which is dropped", "values of this column, which is dropped"],
             LossKind::Rows => ["row", "rows"],
+            LossKind::Timers => ["repeated timer, which ends", "repeated timers, which end"],
+            LossKind::Variable => return write!(f, "{}: the changes to this variable, which no swap keeps", self.what),
             LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),
         };
         write!(f, "{}: {} {}", self.what, self.count, if self.count == 1 { one } else { many })?;
@@ -121,6 +129,7 @@ impl Losses {
             search.add(LossKind::Bytes, old.bytes().saturating_sub(new.bytes()) as usize);
         }
         let mut losses = search.finish();
+        losses.list.extend(old.service_timers().zip(new.service_timers()).into_iter().flat_map(timers::ended));
         if let Some(databases) = written.open_databases(kept)? {
             let tables = databases.losses()?;
             losses.list.iter_mut().for_each(|loss| loss.find_table(&tables.grown));

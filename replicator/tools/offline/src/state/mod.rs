@@ -10,6 +10,7 @@ mod losses;
 mod packed;
 mod records;
 mod tables;
+mod timers;
 
 use std::{
     collections::BTreeSet,
@@ -191,10 +192,19 @@ impl Stream {
 
     /// Returns a service's own state, without its tables, timers and cached responses. None for other modules.
     fn service_state(&self) -> Option<Packed<'_>> {
-        let mut rest =
-            Some(self.split_database().1).filter(|content| self.has_records() && content.starts_with(&BEGIN))?;
+        let mut rest = self.service_content()?;
         Packed::validate(&mut rest)?;
         Packed::validate(&mut rest)
+    }
+
+    /// Returns a service's timers. None for other modules.
+    fn service_timers(&self) -> Option<Packed<'_>> {
+        Packed::validate(&mut &self.service_content()?[BEGIN.len()..])
+    }
+
+    /// Returns what a service has written after its tables. None for other modules.
+    fn service_content(&self) -> Option<&[u8]> {
+        Some(self.split_database().1).filter(|content| self.has_records() && content.starts_with(&BEGIN))
     }
 
     fn first_difference(&self, other: &Self) -> Option<u64> {
