@@ -17,7 +17,19 @@ pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
     ("set up a cluster", &["certificates", "node", "witness", "init"]),
     (
         "operate a cluster",
-        &["status", "console", "metrics", "log", "member", "limits", "backup", "snapshot", "upgrade", "recover"],
+        &[
+            "status",
+            "console",
+            "metrics",
+            "log",
+            "member",
+            "app-config",
+            "limits",
+            "backup",
+            "snapshot",
+            "upgrade",
+            "recover",
+        ],
     ),
     ("get help", &["completions", "licenses", "help"]),
 ];

@@ -47,7 +47,7 @@ impl AccessLevel {
 }
 
 /// Access level of each gRPC method. Unlisted methods are denied to all callers.
-pub const METHODS: [(&str, AccessLevel); 48] = [
+pub const METHODS: [(&str, AccessLevel); 50] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -72,6 +72,8 @@ pub const METHODS: [(&str, AccessLevel); 48] = [
     ("/replicator.v1.AdminService/HoldUpgrade", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListLimits", AccessLevel::Operators),
     ("/replicator.v1.AdminService/SetLimits", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/GetAppConfig", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/SetAppConfig", AccessLevel::Operators),
     ("/replicator.v1.AdminService/Erase", AccessLevel::Operators),
     ("/replicator.v1.AdminService/EndLogins", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListFetches", AccessLevel::Operators),

@@ -26,7 +26,7 @@ pub struct Entry {
 impl Format for Entry {
     const WHAT: &'static str = "log entry";
     const VERSION: u8 = 2;
-    const VERSION_MAX: u8 = 6;
+    const VERSION_MAX: u8 = 7;
 
     fn version(&self) -> u8 {
         match self.command {
@@ -37,6 +37,7 @@ impl Format for Entry {
             | Command::AnswerFetch { .. } => 4,
             Command::Erase { .. } | Command::MarkFetch { .. } => 5,
             Command::HoldFetches { .. } => 6,
+            Command::SetAppConfig { .. } => 7,
             _ => Self::VERSION,
         }
     }
@@ -243,6 +244,11 @@ pub enum Command {
     /// already have sent the same HTTP requests. Requires feature level 6.
     HoldFetches {
         is_held: bool,
+    },
+    /// Replaces the application's configuration: a fresh instance of the active module is initialized with `config`,
+    /// and takes over the logical state. If that swap fails, nothing changes. Requires feature level 7.
+    SetAppConfig {
+        config: Bytes,
     },
 }
 

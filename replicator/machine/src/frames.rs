@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 pub use self::error::ImageError;
 
-/// Newest image format version that this binary reads. Written from feature level 6 on.
-pub const IMAGE_VERSION: u8 = 7;
+/// Newest image format version that this binary reads. Written from feature level 7 on.
+pub const IMAGE_VERSION: u8 = 8;
 /// Oldest image format version that this binary reads. It implies feature level 1.
 pub(crate) const IMAGE_VERSION_MIN: u8 = 2;
 

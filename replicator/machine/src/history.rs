@@ -17,9 +17,9 @@ const SPANS_MAX: usize = 1_024;
 /// Maximum length of a wasm engine fingerprint, so that the history fits in an image's first frame.
 pub(crate) const ENGINE_BYTES_MAX: usize = 1 << 10;
 
-/// Number of recent activations, erasures and limit changes that are remembered for deduplication. An entry with an
-/// unknown outcome is proposed again, so duplicates occur. Operators issue far fewer commands than this while a
-/// duplicate can still arrive.
+/// Number of recent activations, erasures, and changes of limits or configuration that are remembered for
+/// deduplication. An entry with an unknown outcome is proposed again, so duplicates occur. Operators issue far fewer
+/// commands than this while a duplicate can still arrive.
 const APPLIED_SEEDS_MAX: usize = 64;
 
 /// A module, and the position from which it was active.
@@ -43,7 +43,7 @@ pub struct Erasure {
 /// pushes). Stored in an image's head.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HistoryMetadata {
-    /// The genesis entry, with the current limits.
+    /// The genesis entry, with the current limits and configuration.
     pub(crate) genesis: Genesis,
     pub(crate) history: History,
     /// The cluster's lineages (history ids): the genesis entry's lineage, then one per recovery or restore. Never
@@ -99,7 +99,7 @@ impl HistoryMetadata {
         Rules::at(self.level)
     }
 
-    /// Builds a swap to `incoming` with the current limits, under the rules of feature `level`.
+    /// Builds a swap to `incoming` with the current limits and configuration, under the rules of feature `level`.
     pub(crate) fn swap(&self, incoming: SharedModule, level: u8, setup: Setup) -> Swap {
         Swap::new(incoming, self.genesis.limits.clone(), self.genesis.app_config.clone(), Rules::at(level), setup)
     }
@@ -145,8 +145,8 @@ impl HistoryMetadata {
 pub(crate) struct History {
     modules: Vec<ModuleSpan>,
     engine: String,
-    /// Seeds of the latest activations, erasures and limit changes, including rejected ones, oldest first. A repeated
-    /// seed identifies a duplicate entry.
+    /// Seeds of the latest activations, erasures, and changes of limits or configuration, including rejected ones,
+    /// oldest first. A repeated seed identifies a duplicate entry.
     applied_seeds: Vec<Seed>,
 }
 

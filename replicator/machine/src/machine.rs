@@ -38,6 +38,7 @@ use crate::{
     sessions::Sessions,
 };
 
+mod app_config;
 mod checkpoint;
 mod commands;
 mod erasure;

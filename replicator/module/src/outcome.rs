@@ -81,7 +81,7 @@ pub enum Outcome {
         /// Size in bytes of the logical state that the new module took over.
         state_bytes: u64,
     },
-    /// A module swap or an erasure was rejected. The active module continues unchanged.
+    /// A module swap, an erasure or a new configuration was rejected. The active module continues unchanged.
     ActivationRefused(ActivationRefusal),
     /// The cluster switched to another wasm engine. This binary applies no further entries (`Machine::awaits_engine`).
     Upgraded,
@@ -126,6 +126,8 @@ pub enum Outcome {
     },
     /// The sending of fetches was suspended or resumed.
     FetchHoldSet,
+    /// The module runs with a new configuration. A rejected configuration yields [`Outcome::ActivationRefused`].
+    AppConfigSet,
 }
 
 impl Format for Outcome {
@@ -189,7 +191,7 @@ pub enum RequestRefusal {
     /// The derived session id collides with an open session. Propose the entry again with another seed.
     #[error("session id taken; propose again with another seed")]
     SessionIdTaken,
-    /// A request, a query or a fetch's response exceeds the `request_bytes` limit.
+    /// A request, a query, a fetch's response or a configuration exceeds the `request_bytes` limit.
     #[error("request of {bytes} bytes; at most {max} are taken")]
     TooLarge { bytes: u64, max: u64 },
     /// The session was opened before the cluster was recovered, so its id belongs to an earlier lineage (safety rule

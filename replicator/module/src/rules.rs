@@ -39,6 +39,8 @@ pub struct Rules {
     pub allows_long_work: bool,
     /// The sending of fetches can be suspended until an operator resumes it.
     pub holds_fetches: bool,
+    /// Log entries can replace the application's configuration.
+    pub changes_app_config: bool,
 }
 
 impl Rules {
@@ -62,6 +64,7 @@ impl Rules {
             gives_setup: level >= 6,
             allows_long_work: level >= 6,
             holds_fetches: level >= 6,
+            changes_app_config: level >= 7,
         }
     }
 

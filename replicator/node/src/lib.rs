@@ -64,8 +64,8 @@ pub use self::{
     },
     module_cache::MODULE_BYTES_MAX,
     modules::{
-        ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetLimitsError,
-        StoreModuleError,
+        ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetAppConfigError,
+        SetLimitsError, StoreModuleError,
     },
     quarantine::{DIVERGENCE_MESSAGE, Divergence, DivergentRequest},
     recovery::{

@@ -17,8 +17,8 @@ use futures::{StreamExt as _, future::BoxFuture, stream};
 use replicator_environment::{ConnectionSlots, SlotHolder};
 use replicator_machine::LogOut;
 use replicator_node::{
-    ActivateError, ActivationResult, CallerId, ClusterSettings, EraseError, FoundingError, Node, SetLimitsError,
-    UpgradeError,
+    ActivateError, ActivationResult, CallerId, ClusterSettings, EraseError, FoundingError, Node, SetAppConfigError,
+    SetLimitsError, UpgradeError,
 };
 use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminService};
 use replicator_replication::{Member, Placement, steward::Change};
@@ -262,6 +262,28 @@ impl AdminService for AdminApi {
         });
         let index = change.end(index).await?;
         Ok(Response::new(pb::SetLimitsResponse { log_index: index.unwrap_or_default().0 }))
+    }
+
+    async fn get_app_config(
+        &self,
+        request: Request<pb::GetAppConfigRequest>,
+    ) -> Result<Response<pb::GetAppConfigResponse>, Status> {
+        let read = self.node.modules.app_config(deadline(&request)).await;
+        let app_config = read.map_err(|error| errors::error_with_details(&self.node, error))?;
+        Ok(Response::new(pb::GetAppConfigResponse { app_config }))
+    }
+
+    async fn set_app_config(
+        &self,
+        request: Request<pb::SetAppConfigRequest>,
+    ) -> Result<Response<pb::SetAppConfigResponse>, Status> {
+        let change = self.change(&request, "change the application's configuration").await;
+        let set = self.node.modules.set_app_config(request.get_ref().app_config.clone(), deadline(&request)).await;
+        let index = set.map_err(|error| match error {
+            SetAppConfigError::Node(error) => errors::error_with_details(&self.node, error).into(),
+            error => refused(error),
+        });
+        Ok(Response::new(pb::SetAppConfigResponse { log_index: change.end(index).await?.unwrap_or_default().0 }))
     }
 
     async fn erase(&self, request: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {

@@ -23,7 +23,7 @@ pub use user::{USER_BYTES_MAX, User, UserTooLong};
 ///
 /// Raise it once per release that adds a kind of message or log entry, or a rule that changes results. Messages begin with
 /// their sender's level, so every node knows its peers' levels. The cluster's level is part of the replicated state.
-pub const FEATURE_LEVEL: u8 = 6;
+pub const FEATURE_LEVEL: u8 = 7;
 
 /// The lowest feature level at which a node serves clients. Every program that may share a cluster with this program
 /// knows it, so a node raises a lower level at once. Each log begins below the floor, and is replayed by those rules.

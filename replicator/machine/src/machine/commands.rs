@@ -109,6 +109,7 @@ impl State {
                 Outcome::FetchHoldSet.into()
             }
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
+            Command::SetAppConfig { config } => self.set_app_config(entry.seed, config)?.into(),
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };
         self.pushes.keep(position.index, &applied.pushes, self.metadata.level);

@@ -82,6 +82,19 @@ impl Machine {
         Ok(Some(state.application.rehearse(swap)?))
     }
 
+    /// Prepares a dry run of the swap that gives the module the configuration `config`. Returns `None` if `config`
+    /// would be rejected before the swap.
+    ///
+    /// # Errors
+    /// If this host lacks memory, or if the state machine has already halted. No error affects the state.
+    pub fn rehearse_app_config(&mut self, config: &Bytes, now_us: i64) -> Result<Option<Rehearsal>, Halt> {
+        self.check_not_halted()?;
+        let (setup, state) = (self.trial_setup(now_us), self.expect_state());
+        let Ok(changed) = state.with_app_config(config) else { return Ok(None) };
+        let swap = changed.swap(state.application.compiled_module(), changed.level, setup);
+        Ok(Some(state.application.rehearse(swap)?))
+    }
+
     /// Starts exporting the module's logical state, as for a swap. The module runs on a fork, so the state doesn't
     /// change. The export's fuel and memory limits scale with the state's size, at any feature level.
     ///

@@ -1,4 +1,4 @@
-//! Tests feature levels, changes of limits and erasures on a running machine.
+//! Tests feature levels, changes of limits and of the configuration, and erasures on a running machine.
 
 use replicator_machine::{
     ActivationRefusal, Command, Halt, ImageError, LimitsRefusal, Machine, Outcome, PushCursor, RequestRefusal,
@@ -284,4 +284,49 @@ fn erasure_changes_nothing_if_the_module_cannot_read_its_own_state() {
     assert!(matches!(refused, Outcome::ActivationRefused(ActivationRefusal::RestoreRefused { .. })), "{refused:?}");
     assert_eq!(node.send_as(&client, 1, 1, b"a note").outcome, first);
     assert_eq!(node.machine.last_erasure().index, LogIndex(0));
+}
+
+/// A hook for `rsm_init` that rejects a configuration unless it has `bytes` bytes, or none.
+macro_rules! wants_config_of {
+    ($bytes:literal) => {
+        concat!(
+            "(if (i32.and (i32.ne (local.get 1) (i32.const 0)) (i32.ne (local.get 1) (i32.const ",
+            $bytes,
+            "))) (then (call $panic_text) (return (i32.const 7))))"
+        )
+    };
+}
+
+#[test]
+fn new_configuration_lasts_and_reaches_later_modules_and_a_rejected_one_changes_nothing() {
+    let mut node = Node::with(&Notes { init: wants_config_of!(3), ..V1 }.wasm(), limits()).raised();
+    let mut client = node.open();
+    node.reply(&mut client, b"a note");
+    let state = node.machine.logical_state().expect("it is written");
+    let set = |config: &[u8]| Command::SetAppConfig { config: config.to_vec().into() };
+    let (_, first) = node.entry(set(b"one"));
+    assert_eq!(first.encode()[0], 7);
+    assert!(first.encode().ends_with(b"\x14\x03one"), "as in docs/formats.md");
+    assert_eq!(node.apply(set(b"one")).outcome, Outcome::AppConfigSet);
+    assert_eq!(codec::encode(&Outcome::AppConfigSet), [1, 22]);
+    assert_eq!(node.apply(set(b"two")).outcome, Outcome::AppConfigSet);
+
+    let rejected = node.apply(set(b"three")).outcome;
+    assert!(matches!(rejected, Outcome::ActivationRefused(ActivationRefusal::Begin { .. })), "{rejected:?}");
+    assert_eq!(
+        refusal_of(node.apply(set(&[0; 50_001])).outcome),
+        RequestRefusal::TooLarge { bytes: 50_001, max: 50_000 }
+    );
+    assert_eq!(node.machine.logical_state().expect("it is written"), state);
+    node.assert_lasts();
+
+    let expected = node.machine.active_module().expect("it has begun");
+    let module = node.modules.add(&Notes { init: wants_config_of!(4), ..V2 }.wasm());
+    let later = node.apply(Command::Activate { module, expected }).outcome;
+    assert!(matches!(later, Outcome::ActivationRefused(ActivationRefusal::Begin { .. })), "{later:?}");
+
+    let (position, _) = node.entry(Command::Tick);
+    let repeated = node.machine.apply(position, &first).expect("it goes on").outcome;
+    assert_eq!(repeated, Outcome::ActivationRefused(ActivationRefusal::Repeated));
+    assert_eq!(node.machine.genesis().expect("it has begun").app_config, "two");
 }

@@ -96,7 +96,8 @@ impl ApplyLoop {
         }
         let applied = applied?;
         let took = self.end_entry();
-        if matches!(entry.command, Command::Activate { .. } | Command::SetLimits { .. }) && took >= COSTLY_SWAP {
+        // An erasure is followed by an image anyway.
+        if swap.is_some() && !matches!(entry.command, Command::Erase { .. }) && took >= COSTLY_SWAP {
             self.state.last_costly_swap = Some(position.index);
         }
         // Don't log or report replayed entries again.

@@ -139,9 +139,11 @@ impl AppliedState {
                 self.memory_refusals = self.memory_refusals.saturating_add(1);
             }
             // A request didn't run out of memory, or a new instance or limit may have made memory available.
-            Outcome::Executed { .. } | Outcome::Activated { .. } | Outcome::LimitsSet | Outcome::Erased => {
-                self.memory_refusals = 0
-            }
+            Outcome::Executed { .. }
+            | Outcome::Activated { .. }
+            | Outcome::LimitsSet
+            | Outcome::Erased
+            | Outcome::AppConfigSet => self.memory_refusals = 0,
             _ => {}
         }
     }
@@ -179,8 +181,11 @@ impl ApplyLoop {
         }
         let (machine, state) = (&self.machine, &mut self.state);
         let stats = machine.stats();
-        let limits = machine.genesis().map(|genesis| &genesis.limits);
-        if limits != state.genesis.as_ref().map(|genesis| &genesis.limits) {
+        // The published copy shares the configuration's buffer, so comparing addresses suffices.
+        let is_same = |(now, published): (&Genesis, &Genesis)| {
+            now.limits == published.limits && std::ptr::eq(&*now.app_config, &*published.app_config)
+        };
+        if !machine.genesis().zip(state.genesis.as_deref()).is_some_and(is_same) {
             state.genesis = machine.genesis().cloned().map(Arc::new);
             state.genesis.iter().for_each(|genesis| warn_of_memory(&genesis.limits));
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// A swap in progress. It is displayed as a predicate for a node: `has been swapping in the module …`.
 #[derive(Debug, Clone, Copy)]
 pub struct Swap {
-    /// The module to be activated. `None` if the active module gets a new instance, for an erasure or new limits.
+    /// The module to be activated. `None` if the active module gets a new instance, as for an erasure.
     pub(super) module: Option<ModuleHash>,
     began: Instant,
 }
@@ -21,7 +21,9 @@ impl Swap {
     pub(super) const fn of(command: &Command, began: Instant) -> Option<Self> {
         match command {
             Command::Activate { module, .. } => Some(Self { module: Some(*module), began }),
-            Command::SetLimits { .. } | Command::Erase { .. } => Some(Self { module: None, began }),
+            Command::SetLimits { .. } | Command::Erase { .. } | Command::SetAppConfig { .. } => {
+                Some(Self { module: None, began })
+            }
             _ => None,
         }
     }

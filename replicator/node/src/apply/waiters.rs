@@ -444,6 +444,7 @@ fn is_transient(outcome: &Outcome) -> bool {
         | Outcome::SetBack { .. }
         | Outcome::LevelRaised { .. }
         | Outcome::LimitsSet
+        | Outcome::AppConfigSet
         | Outcome::Erased
         | Outcome::LoggedIn
         | Outcome::LoggedOut { .. }

@@ -12,6 +12,7 @@
 //! and erase traces of deleted data ([`erasure`]).
 
 mod activation;
+mod app_config;
 mod erasure;
 mod level;
 mod limits;
@@ -31,6 +32,7 @@ use tokio::sync::mpsc;
 
 pub use self::{
     activation::{ActivateError, ActivationResult},
+    app_config::SetAppConfigError,
     erasure::EraseError,
     limits::SetLimitsError,
     removal::RemoveModuleError,

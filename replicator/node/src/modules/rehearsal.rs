@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared, join_all},
@@ -42,6 +43,7 @@ pub(super) enum Change {
     Module(ModuleHash),
     Limits(Vec<(Limit, u64)>),
     Erasure,
+    AppConfig(Bytes),
 }
 
 /// Why a rehearsal failed. The change is then not proposed.
@@ -62,8 +64,8 @@ impl From<NodeError> for RehearsalError {
 /// On success, the free memory that the swap needs on each replica, in bytes. 0 if no swap is needed.
 type RehearsalResult = Result<u64, RehearsalError>;
 
-/// Identifies a rehearsal: the change, the active module, and the genesis entry with the current limits. Calls with
-/// equal subjects share a rehearsal.
+/// Identifies a rehearsal: the change, the active module, and the genesis entry with the current limits and
+/// configuration. Calls with equal subjects share a rehearsal.
 type Subject = (Change, Option<ModuleSpan>, Option<Arc<Genesis>>);
 
 /// Resolves to a rehearsal's result and completion time.
@@ -176,6 +178,9 @@ async fn run(node: String, module_cache: Arc<ModuleCache>, requests: Arc<Request
         }
         Change::Erasure => {
             requests.ask_machine(false, move |machine, _| Ok(Some(machine.rehearse_erasure(now_us)?))).await?
+        }
+        Change::AppConfig(config) => {
+            requests.ask_machine(false, move |machine, _| Ok(machine.rehearse_app_config(&config, now_us)?)).await?
         }
         Change::Limits(changes) => {
             requests.ask_machine(false, move |machine, _| Ok(machine.rehearse_limits(&changes, now_us)?)).await?

@@ -1,6 +1,8 @@
 //! Reads the file of `--app-config`. A service's configuration is JSON, which it gets in UTF-8. Any other module defines
 //! its own format, which may be binary. It gets the bytes of the file, except for the byte order mark of UTF-8 text.
 
+pub(crate) mod command;
+
 use std::{borrow::Cow, path::Path};
 
 use anyhow::Context as _;
@@ -16,10 +18,13 @@ use crate::{
 
 /// Returns the configuration for `module`, which is empty without a file.
 pub fn read(file: Option<&Path>, module: &[u8], format: Format) -> anyhow::Result<Bytes> {
-    let Some(file) = file else { return Ok(Bytes::new()) };
+    file.map_or(Ok(Bytes::new()), |file| read_for(file, || is_service(module), format))
+}
+
+fn read_for(file: &Path, is_service: impl FnOnce() -> bool, format: Format) -> anyhow::Result<Bytes> {
     let name = file.display();
     let bytes = init::read(file)?;
-    let config = convert(&bytes, || is_service(module)).with_context(|| format!("can't read {name}"))?;
+    let config = convert(&bytes, is_service).with_context(|| format!("can't read {name}"))?;
     if matches!(decode(&config), Ok(Cow::Owned(_))) {
         let note = format!("{name} is UTF-16, and this module gets it so; if it expects text, save the file as UTF-8");
         output::print_remark(format, &note);

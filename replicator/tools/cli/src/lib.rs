@@ -90,6 +90,8 @@ pub enum Command {
     /// compares modules, and creates new ones
     #[command(subcommand)]
     Module(module::ModuleCommand),
+    /// Show or replace the application's configuration
+    AppConfig(app_config::command::AppConfigArgs),
     /// Show or change the limits of the module and of sessions
     Limits(limits::LimitsArgs),
     /// Remove the traces of deleted data from the state, so that new backups lack them, and give unused memory back
@@ -249,6 +251,7 @@ impl Command {
                 Self::Import(args) => import::run(args).await,
                 Self::Member(command) => member::run(command).await,
                 Self::Module(command) => module::run(command).await,
+                Self::AppConfig(args) => app_config::command::run(args).await,
                 Self::Limits(args) => limits::run(args).await,
                 Self::Erase(args) => erase::run(args).await,
                 Self::Logout(args) => logout::run(args).await,

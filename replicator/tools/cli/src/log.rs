@@ -244,6 +244,7 @@ pub(super) fn command_text(command: &Command) -> String {
                 changes.iter().map(|(limit, value)| format!("{} {value}", limit.name())).collect();
             format!("limits: {}", changes.join(", "))
         }
+        Command::SetAppConfig { config } => format!("configuration, {} bytes", config.len()),
         Command::Erase { before } => format!("erase deleted data, and the answers and events before {before}"),
         Command::LogIn { user, lasts_us, .. } => format!("{user} logs in for {} s", lasts_us / 1_000_000),
         Command::LogOut { which: LogOut::Login(_) } => "log out".into(),

@@ -26,7 +26,7 @@ use self::{
     files::{WatchedFiles, has_sources},
     module_log::ModuleLog,
     steps::Steps,
-    update::{check_module, update},
+    update::{check_module, configure, update},
 };
 use crate::{
     cluster_layout::ClusterLayout,
@@ -152,10 +152,13 @@ impl DevArgs {
     async fn develop(&self, source: &Source, cluster: &mut Cluster) -> anyhow::Result<()> {
         let mut watched = WatchedFiles::default();
         watched.add(source.folder());
+        self.settings.app_config.iter().for_each(|file| watched.add(file));
         let mut log = ModuleLog::follow(cluster);
         let mut has_started = false;
         // The version that this process has activated.
         let mut running: Option<Bytes> = None;
+        // The content of `--app-config` that the cluster is known to have.
+        let mut configured = None;
         loop {
             let mut steps = Steps::begin();
             let built = steps.time("building", source.build(running.as_ref())).await;
@@ -174,6 +177,9 @@ impl DevArgs {
                 (Ok(()), Ok(build)) => running = Some(build.module),
                 (Err(error), _) => print_fault(&format!("{error:#}")),
                 (Ok(()), Err(_)) => {}
+            }
+            if has_started && let Err(error) = configure(self, cluster, &mut configured).await {
+                print_fault(&format!("{error:#}"));
             }
             while !watched.have_changed() {
                 if has_started {

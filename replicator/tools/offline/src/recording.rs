@@ -28,8 +28,8 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Applies the entries up to `until`, and records them. A module swap restarts the recording, because a test has
-    /// only one version of the module.
+    /// Applies the entries up to `until`, and records them. A new module or configuration restarts the recording,
+    /// because a test has only one of each.
     ///
     /// # Errors
     /// As [`Replay`]. [`OfflineError::ModuleRefused`] if the module can't write its state.
@@ -41,7 +41,9 @@ impl Recording {
         let mut recording = Self::begin(replay.machine())?;
         replay.run::<OfflineError>(until, progress, |machine, _, applied| {
             match applied {
-                Some((_, AppliedEntry { outcome: Outcome::Activated { .. }, .. })) => recording = Self::begin(machine)?,
+                Some((_, AppliedEntry { outcome: Outcome::Activated { .. } | Outcome::AppConfigSet, .. })) => {
+                    recording = Self::begin(machine)?;
+                }
                 _ => recording.calls.extend(machine.take_calls()),
             }
             Ok(())

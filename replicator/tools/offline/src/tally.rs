@@ -13,8 +13,8 @@ const REPLICATION_INTERNAL: usize = 14;
 /// Replay statistics: counts of log entries by kind and by outcome, and of pushed events.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    kinds: [Count; 19],
-    outcomes: [Count; 24],
+    kinds: [Count; 20],
+    outcomes: [Count; 25],
     /// The number of events pushed by the module.
     pub pushes: u64,
     /// The total size of the pushed events.
@@ -98,6 +98,7 @@ const fn kind(command: &Command) -> (usize, &'static str) {
         Command::Erase { .. } => (16, "erasure"),
         Command::MarkFetch { .. } => (17, "fetch marked"),
         Command::HoldFetches { .. } => (18, "fetches held or released"),
+        Command::SetAppConfig { .. } => (19, "configuration changed"),
     }
 }
 
@@ -127,5 +128,6 @@ fn outcome(outcome: &Outcome) -> (usize, &'static str) {
         Outcome::Erased => (21, "erased"),
         Outcome::FetchMarked { .. } => (22, "fetch marked"),
         Outcome::FetchHoldSet => (23, "fetches held or released"),
+        Outcome::AppConfigSet => (24, "configuration changed"),
     }
 }

@@ -102,6 +102,20 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake has no limits"))
     }
 
+    async fn get_app_config(
+        &self,
+        _: Request<pb::GetAppConfigRequest>,
+    ) -> Result<Response<pb::GetAppConfigResponse>, Status> {
+        Err(Status::unimplemented("the fake has no configuration"))
+    }
+
+    async fn set_app_config(
+        &self,
+        _: Request<pb::SetAppConfigRequest>,
+    ) -> Result<Response<pb::SetAppConfigResponse>, Status> {
+        Err(Status::unimplemented("the fake has no configuration"))
+    }
+
     async fn erase(&self, _: Request<pb::EraseRequest>) -> Result<Response<pb::EraseResponse>, Status> {
         Err(Status::unimplemented("the fake has no state"))
     }

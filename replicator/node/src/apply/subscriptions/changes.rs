@@ -84,6 +84,7 @@ impl StateChanges {
             | Outcome::SetBack { .. }
             | Outcome::LevelRaised { .. }
             | Outcome::LimitsSet
+            | Outcome::AppConfigSet
             | Outcome::Erased => {
                 let mut changes = self.lock();
                 changes.last = index;
@@ -142,7 +143,7 @@ mod tests {
     fn commands_of_operators_and_too_many_changes_change_everything() {
         let changes = StateChanges::default();
         let everything = |last| TakenChanges { is_everything: true, named: Vec::new(), last: LogIndex(last) };
-        for outcome in [Outcome::LimitsSet, Outcome::Erased, Outcome::Recovered { closed: 0 }] {
+        for outcome in [Outcome::LimitsSet, Outcome::AppConfigSet, Outcome::Erased, Outcome::Recovered { closed: 0 }] {
             changes.record(LogIndex(3), &outcome.into());
             assert_eq!(changes.take(), everything(3));
         }

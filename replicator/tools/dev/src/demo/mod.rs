@@ -70,7 +70,7 @@ pub struct DemoArgs {
 pub(crate) struct Settings {
     /// The application's configuration, which is passed to the module
     #[arg(long, value_name = "FILE")]
-    app_config: Option<PathBuf>,
+    pub(crate) app_config: Option<PathBuf>,
     /// More settings for the configuration of each node, such as [[fetch_host]]
     #[arg(long, value_name = "FILE")]
     node_config: Option<PathBuf>,

@@ -158,6 +158,32 @@ async fn run_activate_command(cluster: &Cluster, hash: &[u8], yes: bool) -> anyh
     Ok(())
 }
 
+/// Gives the cluster the file of `--app-config` by the command `app-config`, unless the file still has the content
+/// `configured`. That command may ask on this process's terminal.
+pub(super) async fn configure(
+    DevArgs { settings, yes, .. }: &DevArgs,
+    cluster: &Cluster,
+    configured: &mut Option<Vec<u8>>,
+) -> anyhow::Result<()> {
+    let Some(file) = &settings.app_config else { return Ok(()) };
+    let content = std::fs::read(file).with_context(|| format!("can't read {}", file.display()))?;
+    if configured.as_ref() == Some(&content) {
+        return Ok(());
+    }
+    let mut command = replicator_command()?;
+    command
+        .arg("app-config")
+        .args(yes.then_some("--yes"))
+        .arg("--endpoints")
+        .arg(cluster.replica_endpoints().join(","));
+    let status = command.arg("--").arg(file).stdout(Stdio::null()).status().await.context(PROGRAM_MISSING)?;
+    ensure!(status.success(), "the configuration in {} isn't in effect", file.display());
+    if configured.replace(content).is_some() {
+        step("the nodes have the new configuration");
+    }
+    Ok(())
+}
+
 /// Checks a module like `module check`, and prints the problems.
 pub(super) async fn check_module(module: &Bytes, settings: &Settings, steps: &mut Steps) -> anyhow::Result<()> {
     let check = trial::check(module.clone(), CHECKED_REQUESTS, settings.app_config(module)?);
