@@ -202,3 +202,70 @@ double engine_fingerprint(JSContext *ctx, JSValue value, JSValue children) {
     digest_slots(object);
     return fingerprint.hash >> 11;
 }
+
+// An object or a captured variable, and its fingerprint at the end of `init`.
+typedef struct {
+    JSGCObjectHeader *header;
+    double fingerprint;
+} Recorded;
+
+static DynBuf recorded;
+
+#define for_each_recorded(item) \
+    for (Recorded *item = (Recorded *)recorded.buf; (uint8_t *)item < recorded.buf + recorded.size; item++)
+
+static double fingerprint_header(JSContext *ctx, JSGCObjectHeader *header) {
+    if (JS_GC_TYPE(header) == JS_GC_OBJ_TYPE_JS_OBJECT) {
+        return engine_fingerprint(ctx, JS_MKPTR(JS_TAG_OBJECT, header), JS_UNDEFINED);
+    }
+    fingerprint = (typeof(fingerprint)){.ctx = ctx, .children = JS_UNDEFINED};
+    digest_value(*((JSVarRef *)header)->pvalue);
+    return fingerprint.hash >> 11;
+}
+
+static void record_list(JSContext *ctx, struct list_head *list) {
+    for_each_object(header, list) {
+        bool is_object = JS_GC_TYPE(header) == JS_GC_OBJ_TYPE_JS_OBJECT;
+        if (is_object ? ((JSObject *)header)->class_id == JS_CLASS_MODULE_NS
+                      : JS_GC_TYPE(header) != JS_GC_OBJ_TYPE_VAR_REF) continue;
+        // The reference keeps the address from being reused.
+        JS_REF_COUNT(header)++;
+        Recorded item = {header, fingerprint_header(ctx, header)};
+        dbuf_put(&recorded, &item, sizeof item);
+    }
+}
+
+// Records the fingerprints of all objects and captured variables. Each instance does this once, so it is much cheaper
+// than a walk that finds their owners.
+void engine_record_heap(JSContext *ctx) {
+    dbuf_init(&recorded);
+    engine_fix_heap(ctx->rt);
+    record_list(ctx, &fixed_objects);
+    // The prototypes and built-in methods that the fingerprints have created.
+    record_list(ctx, &ctx->rt->gc_obj_list);
+}
+
+// Returns the recorded objects that have this prototype.
+JSValue engine_recorded_instances(JSContext *ctx, JSValue prototype) {
+    JSValue list = JS_NewArray(ctx);
+    uint32_t length = 0;
+    for_each_recorded(item) {
+        if (JS_GC_TYPE(item->header) != JS_GC_OBJ_TYPE_JS_OBJECT) continue;
+        if (((JSObject *)item->header)->shape->proto != JS_VALUE_GET_OBJ(prototype)) continue;
+        JS_SetPropertyUint32(ctx, list, length++, js_dup(JS_MKPTR(JS_TAG_OBJECT, item->header)));
+    }
+    return list;
+}
+
+// Returns the objects, and the addresses of the variables, that have changed since `engine_record_heap`.
+JSValue engine_heap_changes(JSContext *ctx) {
+    JSValue list = JS_NewArray(ctx);
+    uint32_t length = 0;
+    for_each_recorded(item) {
+        if (item->fingerprint == fingerprint_header(ctx, item->header)) continue;
+        bool is_object = JS_GC_TYPE(item->header) == JS_GC_OBJ_TYPE_JS_OBJECT;
+        JSValue changed = is_object ? js_dup(JS_MKPTR(JS_TAG_OBJECT, item->header)) : js_uint32((uintptr_t)item->header);
+        JS_SetPropertyUint32(ctx, list, length++, changed);
+    }
+    return list;
+}

@@ -11,10 +11,13 @@
  * @property {(text: string, parameters?: unknown[]) => object} sqlUnsafe
  * @property {(settings: string, functions: Declared[], cx: object, refusal: unknown) => void} declare src/definition.rs
  * @property {() => string | null} location File and line of the author's code that is running. src/natives.rs
- * @property {() => [code: object, meta: object][]} modules quickjs/variables.c, like the next three.
+ * @property {() => [code: object, meta: object][]} modules quickjs/variables.c, like the next six.
  * @property {(code: object) => Variable[]} closure
  * @property {(object: object) => string | undefined} definingFile
  * @property {(object: object, children?: object[]) => number} fingerprint
+ * @property {() => void} recordHeap
+ * @property {(prototype: object) => object[]} recordedInstances
+ * @property {() => (object | number)[]} heapChanges
  * @property {(object: object) => boolean} isWeak Whether the object is a `WeakMap` or a `WeakSet`. src/variables.rs
  * @property {() => string | null} user src/context.rs, like all that follow.
  * @property {() => string | null} visitor

@@ -8,7 +8,7 @@ import { advice } from "./globals/missing.js";
 import { harmless } from "./harmless.js";
 import { begin } from "./service.js";
 import { sqlError } from "./sql.js";
-import { changedVariables } from "./variables.js";
+import { changedVariables, recordVariables } from "./variables.js";
 
 export { readOnly } from "./admission.js";
 export { Cancelled, Refusal, SqlError, refuse } from "./errors.js";
@@ -26,6 +26,7 @@ Object.assign(engine, {
   begin,
   changedVariables,
   harmless,
+  recordVariables,
   sqlError,
   toPromise: Promise.resolve.bind(Promise),
   /** @type {(value: unknown) => string} */

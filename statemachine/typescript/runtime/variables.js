@@ -1,8 +1,8 @@
 // Finds what calls keep outside the tables. Such values are no part of the state: live queries don't follow them, and
-// the next version of the module starts without them. Only `module check` runs this code.
+// the next version of the module starts without them. `module check` and `module activate` ask for them.
 //
-// A call can keep a value only by changing an object or a variable that was there before. So one walk of the heap takes
-// a fingerprint of each, and notes its owner. Later comparisons need no walk.
+// A call can keep a value only by changing an object or a variable that was there before. So each instance records a
+// fingerprint of each after `init`. The first question walks the heap to find their owners. Later ones need no walk.
 //
 // The owner decides about a warning. A cache that a package has made for the author, as `memoize` does, belongs to the
 // author's variable. What a package reaches from its own top level belongs to the package.
@@ -38,21 +38,28 @@ const [AUTHOR, PACKAGES, MADE_FOR_AUTHOR, REST] = [0, 1, 2, 3];
 
 /** @type {Watched[] | undefined} */
 let watched;
-/** How many modules were loaded at the time of the walk. */
+/** How many modules were loaded after `init`. */
 let moduleCount = 0;
-/** The globals at the time of the walk. @type {Map<string, PropertyDescriptor>} */
+/** The globals after `init`. @type {Map<string, PropertyDescriptor>} */
 let globals = new Map();
+/** The texts of URLs and headers after `init`. @type {Map<object, string>} */
+let storeTexts = new Map();
+
+/** Records the state after `init`, which `changedVariables` compares with. */
+export function recordVariables() {
+  globals = globalProperties();
+  moduleCount = engine.modules().length;
+  engine.recordHeap();
+  const stores = storePrototypes().flatMap((prototype) => engine.recordedInstances(prototype));
+  storeTexts = new Map(stores.map((store) => [store, textOf(store)]));
+}
 
 /**
- * Returns what has changed since the first call. Reports each object only once.
+ * Returns what has changed since `recordVariables`. Reports each object only once.
  * @type {() => {variables: string[], packages: string[]}}
  */
 export function changedVariables() {
-  if (!watched) {
-    globals = globalProperties();
-    watched = new Walk().run();
-    moduleCount = engine.modules().length;
-  }
+  watched ??= new Walk().run();
   const [variables, packages] = [new Set(), new Set()];
   for (const item of watched) {
     if (item.fingerprint === undefined || item.fingerprint === fingerprintOf(item)) continue;
@@ -90,8 +97,10 @@ function libraryOf(file) {
  */
 function isStore({ object, owner }) {
   if (owner.library !== RUNTIME) return false;
-  return [Headers.prototype, URL.prototype, URLSearchParams.prototype].includes(Object.getPrototypeOf(object));
+  return storePrototypes().includes(Object.getPrototypeOf(object));
 }
+
+const storePrototypes = () => [Headers.prototype, URL.prototype, URLSearchParams.prototype];
 
 /** @type {(store: object) => string} */
 const textOf = (store) => String(store instanceof Headers ? [...store] : store);
@@ -103,6 +112,8 @@ function fingerprintOf({ object, fingerprint }) {
 
 /** A breadth-first walk of all objects and variables. */
 class Walk {
+  /** The objects and variables that have changed before the walk. @type {Set<object | number>} */
+  changed = new Set(engine.heapChanges());
   /** The objects that wait for each stage. @type {Watched[][]} */
   queues = [[], [], [], []];
   /** The visited objects, and the addresses of the variables that have an owner. @type {Set<object | number>} */
@@ -124,7 +135,7 @@ class Walk {
     for (const [code, meta] of engine.modules()) {
       const file = engine.definingFile(code) ?? "";
       const library = libraryOf(file);
-      for (const variable of engine.closure(code)) {
+      for (const variable of this.variablesOf(code)) {
         this.seen.add(variable.address);
         const name = GENERATED_NAMES.get(variable.name) ?? variable.name;
         const topLevel = name === variable.name ? name : undefined;
@@ -161,6 +172,13 @@ class Walk {
     this.queues[stage].push({ object, owner, fingerprint: undefined });
   }
 
+  /** @param {object} code */
+  variablesOf(code) {
+    const variables = engine.closure(code);
+    for (const variable of variables) if (this.changed.has(variable.address)) this.changed.add(variable);
+    return variables;
+  }
+
   /** @param {Watched} item */
   visit(item) {
     const { object, owner } = item;
@@ -170,10 +188,13 @@ class Walk {
     /** @type {object[]} */
     const children = [];
     item.fingerprint = isStore(item) ? textOf(object) : engine.fingerprint(object, children);
+    // A store fills caches when it is read, so only its text shows a change. NaN equals no later fingerprint.
+    if (isStore(item)) item.fingerprint = storeTexts.get(object) ?? item.fingerprint;
+    else if (this.changed.has(object)) item.fingerprint = NaN;
     for (const child of children) this.add(child, owner);
     if (typeof object !== "function") return;
     const file = !owner.library && fileOf(object);
-    for (const variable of engine.closure(object)) {
+    for (const variable of this.variablesOf(object)) {
       if (this.seen.has(variable.address)) continue;
       this.seen.add(variable.address);
       const within = owner.topLevel && owner.topLevel !== variable.name ? ` (in ${owner.topLevel})` : "";

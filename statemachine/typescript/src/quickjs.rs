@@ -26,6 +26,9 @@ unsafe extern "C" {
     pub fn engine_closure(ctx: *mut JSContext, function: JSValue) -> JSValue;
     pub fn engine_defining_file(ctx: *mut JSContext, value: JSValue) -> JSValue;
     pub fn engine_fingerprint(ctx: *mut JSContext, value: JSValue, children: JSValue) -> f64;
+    pub fn engine_record_heap(ctx: *mut JSContext);
+    pub fn engine_recorded_instances(ctx: *mut JSContext, prototype: JSValue) -> JSValue;
+    pub fn engine_heap_changes(ctx: *mut JSContext) -> JSValue;
     pub fn engine_object_like(ctx: *mut JSContext, model: JSValue, values: *const JSValue) -> JSValue;
     pub fn engine_latin1(value: JSValue, length: *mut size_t) -> *const u8;
     pub fn engine_is_template(value: JSValue) -> bool;
