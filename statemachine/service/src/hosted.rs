@@ -22,6 +22,8 @@ pub struct Hosted<S> {
     tables: Tables,
     /// The snapshot records received so far during a restore.
     coming: Saved,
+    /// The cluster's configuration, for the `#[configure]` method of a restored state. Empty without such a method.
+    config: Vec<u8>,
 }
 
 impl<S> Hosted<S> {
@@ -64,6 +66,12 @@ impl FrameworkState {
     }
 }
 
+/// Passes `config` to the `#[configure]` method of `state`, if it has one.
+fn configure<S: Service>(mut state: S, config: &[u8]) -> Result<S, String> {
+    S::CONFIGURE.map_or(Ok(()), |configure| configure(&mut state, config))?;
+    Ok(state)
+}
+
 /// Truncates a timer's encoded call to `DESCRIPTION_BYTES_MAX`.
 fn describe(call: &str) -> &str {
     &call[..call.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
@@ -84,8 +92,9 @@ impl<S: Service> Hosted<S> {
         self.framework.restore(&mut saved, S::timer_methods())?;
         if let (true, Some(methods)) = (S::TIMERS, S::timer_methods()) {
             self.framework.timers.find_outdated(methods, S::convert_timer);
+            self.framework.timers.follow_code(&S::schedules())?;
         }
-        self.state = self.tables.take_over(schema, saved)?;
+        self.state = self.tables.take_over(schema, saved, |state| configure(state, &self.config))?;
         Ok(())
     }
 
@@ -148,8 +157,14 @@ impl<S: Service> StateMachine for Hosted<S> {
         crate::logger::install();
         S::routes().map_or(Ok(()), |routes| routes.check())?;
         S::check_arguments()?;
-        let (tables, state) = Tables::init(|| S::begin(config))?;
-        Ok(Self { state, tables, framework: FrameworkState::default(), coming: Saved::default() })
+        // A new cluster gets the time only in a second attempt, so ask for it before the costly part.
+        let mut framework = FrameworkState::default();
+        if S::TIMERS {
+            framework.timers.follow_code(&S::schedules())?;
+        }
+        let (tables, state) = Tables::init(|| configure(S::begin(config)?, config))?;
+        let config = if S::CONFIGURE.is_some() { config.to_vec() } else { Vec::new() };
+        Ok(Self { state, tables, framework, coming: Saved::default(), config })
     }
 
     fn apply(&mut self, entry: &Entry, request: &[u8], output: &mut Output) {

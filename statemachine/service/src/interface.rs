@@ -30,6 +30,9 @@ pub struct Interface {
     logged_in: Option<&'static str>,
     /// Always true: a login secret is no user, and nodes call `logged_in` for bearer tokens too.
     admission: bool,
+    /// Whether a `#[configure]` method gets each new configuration.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    configure: bool,
     #[cfg(feature = "sql")]
     #[serde(skip_serializing_if = "Option::is_none")]
     tables: Option<Value>,
@@ -97,6 +100,7 @@ impl Interface {
             routes: S::routes(),
             logged_in: None,
             admission: true,
+            configure: S::CONFIGURE.is_some(),
             #[cfg(feature = "sql")]
             tables: None,
             types: Map::new(),

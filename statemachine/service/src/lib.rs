@@ -74,12 +74,14 @@
 //! | `&mut self` | a request: all replicas execute it once, in the same order |
 //! | `&self` | a query: one replica answers it |
 //! | `#[timer]` | a timer, which [`Context::after`] calls once, [`Context::every`] again and again, and `Context::at` by the calendar |
+//! | `#[timer(at = "02:00 UTC")]`, `#[timer(every = Duration::from_mins(5))]` | a timer without arguments that runs by this schedule, for as long as the code says so; `at` needs the feature `calendar` |
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; a service with events needs it |
 //! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
 //! | `#[routes]` | gets each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`]: with `&self` for GET and HEAD, with `&mut self` for other verbs |
 //! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider, or sends its token; an `Err` refuses the user, and an [`Access`] limits what the user may do |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
+//! | `#[configure]` | gets the cluster's configuration after `#[init]`, after each swap, and whenever `replicator app-config` changes it; an `Err` rejects it |
 //!
 //! `#[service(accounts = FIELD)]` gives the application accounts of its own. The field has the type `Accounts`, which
 //! needs the feature `accounts`. If the service has tables, add `numbered_users`: users are then like `account:#17`, and
@@ -173,6 +175,10 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     #[doc(hidden)]
     const TABLES: Option<fn() -> sql::Definition> = None;
 
+    /// Parses the cluster's configuration, and calls the `#[configure]` method. None if there is no such method.
+    #[doc(hidden)]
+    const CONFIGURE: Option<__private::Configure<Self>> = None;
+
     /// Whether the handler of routes may change the state's fields.
     #[doc(hidden)]
     const ROUTES_USE_FIELDS: bool = false;
@@ -207,6 +213,12 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     #[doc(hidden)]
     fn check_arguments() -> Result<(), String> {
         Ok(())
+    }
+
+    /// Returns the timers' methods whose schedules stand in the code.
+    #[doc(hidden)]
+    fn schedules() -> Vec<(&'static str, __private::Schedule)> {
+        Vec::new()
     }
 
     /// Creates the initial state.
@@ -297,12 +309,18 @@ pub mod __private {
     pub use statemachine::export;
     pub use statemachine_wire::passwords;
 
+    #[cfg(feature = "calendar")]
+    pub use crate::timers::calendar_schedule;
     pub use crate::{
         bytes::prepare_bytes,
         interface::{NO_TOPICS, check_argument},
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Plain, Returned},
+        timers::Schedule,
     };
+
+    /// Gives a service's state the cluster's configuration.
+    pub type Configure<S> = fn(&mut S, &[u8]) -> Result<(), String>;
 
     /// Creates a service's state from that of the previous module version. It may run SQL.
     pub type Conversion<S> = Box<dyn FnOnce() -> Result<S, String>>;

@@ -60,7 +60,12 @@ impl Tables {
         Ok(Saved::piped(records))
     }
 
-    pub(crate) fn take_over<S: Service>(&mut self, schema: u32, saved: Saved) -> Result<S, String> {
-        S::restored(schema, saved)
+    pub(crate) fn take_over<S: Service>(
+        &mut self,
+        schema: u32,
+        saved: Saved,
+        finish: impl FnOnce(S) -> Result<S, String>,
+    ) -> Result<S, String> {
+        finish(S::restored(schema, saved)?)
     }
 }

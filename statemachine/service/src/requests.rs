@@ -159,7 +159,7 @@ pub fn convert_timer<T: Later + DeserializeOwned>(call: &str) -> Option<String> 
     serde_json::from_slice::<T>(call.as_bytes()).ok().map(|call| json(&call))
 }
 
-/// Parses the configuration for `#[init]`, which is JSON.
+/// Parses the configuration for `#[init]` or `#[configure]`, which is JSON.
 ///
 /// # Errors
 /// If it can't be parsed.
@@ -169,13 +169,13 @@ pub fn configuration<T: DeserializeOwned>(config: &[u8]) -> Result<T, String> {
     serde_json::from_slice(config).map_err(|error| format!("the configuration: {error}"))
 }
 
-/// Checks that the configuration is empty, for a service without `#[init]`.
+/// Checks that the configuration is empty, for a service that takes none.
 ///
 /// # Errors
 /// If it contains any setting.
 pub fn without_configuration(config: &[u8]) -> Result<(), String> {
     match configuration::<Map<String, Value>>(config) {
         Ok(settings) if settings.is_empty() => Ok(()),
-        _ => Err("the cluster has a configuration: take it with #[init]".to_owned()),
+        _ => Err("the cluster has a configuration: take it with #[configure]".to_owned()),
     }
 }

@@ -8,6 +8,7 @@
 
 #[cfg(feature = "calendar")]
 mod calendar;
+mod declared;
 mod failures;
 mod operator;
 mod origin;
@@ -18,7 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use self::{failures::Failures, outdated::OutdatedTimers};
+pub use self::declared::Schedule;
+#[cfg(feature = "calendar")]
+pub use self::declared::calendar_schedule;
+use self::{
+    declared::{IN_CODE, Owner},
+    failures::Failures,
+    outdated::OutdatedTimers,
+};
 pub(crate) use self::{
     operator::OPERATOR,
     origin::{Origin, TimerRun, Trigger},
@@ -86,6 +94,8 @@ struct TimerDetails {
     /// The calendar schedule of a repeating timer. Modules without the feature `calendar` use `every_us` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     schedule: Option<String>,
+    #[serde(default, skip_serializing_if = "Owner::is_call")]
+    owner: Owner,
 }
 
 impl TimerDetails {
@@ -154,7 +164,7 @@ impl Timers {
     }
 
     /// Creates or updates the repeating timer for `call`. An existing timer keeps its number, and also its due time
-    /// unless `wanted` has a different period or schedule.
+    /// unless `wanted` has a different period or schedule. Panics if that would override a schedule in the code.
     fn set_repeated(&mut self, call: String, wanted: TimerDetails) -> TimerId {
         let mut existing = self.repeated.get(&call).copied();
         if !self.outdated.is_empty() {
@@ -195,7 +205,9 @@ impl Timers {
         }
     }
 
+    /// Ends `timer`, and returns whether it existed. Panics if its schedule stands in the code.
     pub(crate) fn cancel(&mut self, timer: TimerId) -> bool {
+        assert!(!self.is_in_code(timer.number), "{IN_CODE}");
         let due_us = self.details.remove(&timer.number).map_or(timer.due_us, |details| details.due_us);
         let Some(call) = self.calls.remove(&TimerId { due_us, ..timer }) else { return false };
         self.failures.remove(timer.number);

@@ -31,6 +31,20 @@ export class Declaration {
     this.run = /** @type {Run} */ (run);
     this.text = "";
     this.name = "";
+    /** @type {{at: string} | {every_ms: number} | undefined} */
+    this.schedule = undefined;
+  }
+
+  /** @param {string} schedule */
+  at(schedule) {
+    if (typeof schedule !== "string") throw new TypeError('.at() takes a schedule, such as "02:00 UTC"');
+    return withSchedule(this, { at: schedule });
+  }
+
+  /** @param {number} periodMs */
+  every(periodMs) {
+    if (!(Number.isFinite(periodMs) && periodMs > 0)) throw new TypeError(".every() takes milliseconds, more than 0");
+    return withSchedule(this, { every_ms: periodMs });
   }
 
   /** @param {string} text */
@@ -44,6 +58,34 @@ export class Declaration {
     this.refusal = asType(type);
     return this;
   }
+}
+
+/** @type {(timer: Declaration, schedule: Declaration["schedule"]) => Declaration} */
+function withSchedule(timer, schedule) {
+  if (timer.kind !== "timer" || Object.keys(timer.args.description.fields ?? {}).length > 0) {
+    throw new TypeError("only a timer() without arguments can have a schedule");
+  }
+  if (timer.schedule) throw new TypeError("a timer has one schedule; let a second timer call the same code");
+  if (hasTakenSchedules) throw new TypeError("give the schedule before service(), or use cx.at() or cx.every()");
+  timer.schedule = schedule;
+  scheduledTimers.add(timer);
+  return timer;
+}
+
+/** The timers that have a schedule. @type {Set<Declaration>} */
+const scheduledTimers = new Set();
+let hasTakenSchedules = false;
+
+/**
+ * Returns the names and schedules of those `timers` that have one. Throws if a timer with a schedule is missing there,
+ * as it would never run.
+ * @type {(timers: [string, Declaration][]) => [string, object][]}
+ */
+export function takeSchedules(timers) {
+  hasTakenSchedules = true;
+  const missing = [...scheduledTimers].find((timer) => !timers.some(([, listed]) => listed === timer));
+  if (missing) throw new TypeError(`the timer at ${missing.place} has a schedule: list it in the service's \`timers\``);
+  return timers.flatMap(([name, { schedule }]) => (schedule ? [[name, schedule]] : []));
 }
 
 /** @type {(args: Fields, returns: unknown, run?: Run) => Declaration} */

@@ -4,7 +4,7 @@ import { declareLoggedIn } from "./admission.js";
 import { createContext } from "./context.js";
 import { engine } from "./engine.js";
 import { Refusal, checkName, checkOptions } from "./errors.js";
-import { Declaration, query } from "./functions.js";
+import { Declaration, query, takeSchedules } from "./functions.js";
 import { declareRoutes, routeSettings } from "./routes.js";
 import { asType, isRequired, schemaOf, t } from "./types.js";
 
@@ -79,8 +79,9 @@ export function service(definition) {
   const hasWebhooks = called.some(([, { kind }]) => kind === "webhook");
   const routes = definition.routes ? routeSettings(definition.routes) : hasWebhooks ? {} : null;
   if (definition.routes) functions.push(["$routes", declareRoutes(definition.routes, cx)]);
+  const [fit_for_log, schedules] = [definition.fitForLog, takeSchedules(timers)];
   engine.declare(
-    JSON.stringify({ app, version, web, accounts, routes, fit_for_log: definition.fitForLog, interface: description }),
+    JSON.stringify({ app, version, web, accounts, routes, fit_for_log, schedules, interface: description }),
     [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
     cx,
     Refusal,

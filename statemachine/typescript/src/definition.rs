@@ -3,11 +3,13 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    time::Duration,
 };
 
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use service::{
+    __private::Schedule,
     __private::{NO_TOPICS, passwords},
     http::wire::RouteSettings,
     sql::UserIds,
@@ -39,8 +41,16 @@ struct Settings {
     routes: Option<RouteSettings>,
     #[serde(default)]
     fit_for_log: Vec<String>,
+    schedules: Vec<(String, DeclaredSchedule)>,
     /// The service's interface description, which `rsm_interface` returns after the tables are added.
     interface: Json,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum DeclaredSchedule {
+    At(String),
+    EveryMs(f64),
 }
 
 /// The final definition of the service, fixed at the end of the build.
@@ -53,6 +63,7 @@ pub(crate) struct Definition {
     pub(crate) accounts: Option<UserIds>,
     pub(crate) routes: Option<RouteSettings>,
     pub(crate) timers: TimerMethods,
+    pub(crate) schedules: Vec<(&'static str, Schedule)>,
     pub(crate) tables: Tables,
     description: String,
     interface: String,
@@ -123,7 +134,8 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
-    let Settings { app, version, web, accounts, routes, fit_for_log, mut interface } = settings;
+    let Settings { app, version, web, accounts, routes, fit_for_log, schedules, mut interface } = settings;
+    let schedules = schedules.into_iter().map(check_schedule).collect::<std::result::Result<_, _>>()?;
     check_arguments(&interface, &fit_for_log)?;
     if interface["topics"].is_null() {
         interface["topics"] = NO_TOPICS.into();
@@ -146,7 +158,7 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     );
     let interface = interface.to_string();
     let definition =
-        Definition { functions, context, refusal, accounts, routes, timers, tables, description, interface };
+        Definition { functions, context, refusal, accounts, routes, timers, schedules, tables, description, interface };
     DEFINITION.set(Some(Box::leak(Box::new(definition))));
     Ok(json!({ "app": app, "version": version, "web": web }))
 }
@@ -162,6 +174,17 @@ fn check_arguments(interface: &Json, fit_for_log: &[String]) -> std::result::Res
         }
     }
     Ok(())
+}
+
+fn check_schedule(
+    (method, declared): (String, DeclaredSchedule),
+) -> std::result::Result<(&'static str, Schedule), String> {
+    let schedule = match declared {
+        DeclaredSchedule::At(text) => Schedule::At(text),
+        DeclaredSchedule::EveryMs(period) => Schedule::Every(Duration::from_micros((period * 1_000.0) as u64)),
+    };
+    schedule.check(&method)?;
+    Ok((method.leak(), schedule))
 }
 
 fn timer_methods(functions: &[Function]) -> TimerMethods {

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap};
 use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
-    __private::{Conversion, no_method, no_query, prepare_bytes},
+    __private::{Conversion, Schedule, no_method, no_query, prepare_bytes},
     Accounts, Context, HttpRequest, Interface, Profile, Response, Saved, Service, Source, User, Webhook,
     http::wire,
     sql,
@@ -172,12 +172,17 @@ impl Service for Script {
         Some(definition::get().timers)
     }
 
+    fn schedules() -> Vec<(&'static str, Schedule)> {
+        definition::get().schedules.clone()
+    }
+
     fn begin(config: &[u8]) -> Result<Self, String> {
         let accounts = definition::get().accounts.map(|_| RefCell::default());
         let config = str::from_utf8(config).map_err(|_| "the configuration isn't UTF-8")?;
         prepare_bytes::<Self>();
         call::begin(Phase::Init, 0);
         let begun = run_to_end(|| runtime::call_hook("begin", &[config.into()]));
+        let begun = begun.and_then(|_| runtime::call_hook("recordVariables", &[]));
         begun.map_err(|thrown| faults::describe(&thrown.take()))?;
         runtime::fix_heap();
         runtime::renew_arenas();

@@ -48,9 +48,9 @@ pub struct Lot {
 
 #[service(app = "auction", schema = 1, accounts = accounts, web = "web")]
 impl Auction {
-    #[init]
-    fn new(config: Config) -> Self {
-        Self { config, ..Self::default() }
+    #[configure]
+    fn configure(&mut self, config: Config) {
+        self.config = config;
     }
 
     /// Sets the caller's e-mail address.

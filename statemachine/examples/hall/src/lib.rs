@@ -87,6 +87,16 @@ impl Hall {
         Self { rows, hold_seconds, seats: BTreeMap::new(), ticket_url, tickets_sent: 0 }
     }
 
+    /// Takes changed settings. No row can be removed, as its seats may be booked.
+    #[configure]
+    fn configure(&mut self, config: Config) -> Result<(), String> {
+        if config.rows < self.rows {
+            return Err(format!("the hall has {} rows, and can only grow", self.rows));
+        }
+        (self.rows, self.hold_seconds, self.ticket_url) = (config.rows, config.hold_seconds, config.ticket_url);
+        Ok(())
+    }
+
     /// Holds a seat until it is paid for.
     fn book(&mut self, cx: &mut Context, seat: String, name: String) -> Result<Booking, Refusal> {
         // Checked before anything changes: the host undoes changes only if the client gets an `Err`.

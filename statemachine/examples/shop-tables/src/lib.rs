@@ -63,9 +63,9 @@ pub struct Turnover {
 
 #[service(app = "shop", schema = 2, tables = "migrations", migrate_from(1 = collections::ShopV1))]
 impl Shop {
-    #[init]
-    fn open(settings: Settings) -> Self {
-        Self { settings, ..Self::default() }
+    #[configure]
+    fn configure(&mut self, settings: Settings) {
+        self.settings = settings;
     }
 
     /// Adds a customer, and returns the customer's id.

@@ -51,9 +51,9 @@ pub enum Refusal {
 
 #[service(app = "shop", schema = 1)]
 impl Shop {
-    #[init]
-    fn open(settings: Settings) -> Self {
-        Self { settings, ..Self::default() }
+    #[configure]
+    fn configure(&mut self, settings: Settings) {
+        self.settings = settings;
     }
 
     /// Adds a customer, and returns the customer's id.

@@ -6,6 +6,7 @@ mod calls;
 mod methods;
 mod node_calls;
 mod privacy;
+mod setup;
 mod tables;
 mod web;
 
@@ -70,7 +71,8 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
             }
         }
     });
-    let begin = begin(&methods, state);
+    let begin = setup::begin(&methods, state);
+    let (configure, schedules) = (setup::configure(&methods), setup::schedules(&methods));
     let event_names = events.iter().filter_map(|event| event.segments.last().map(|last| last.ident.to_string()));
     let described = methods.iter().filter_map(described);
     let topics = names(Kind::Topics).into_iter().map(|name| quote!(interface.topics(#name);));
@@ -116,6 +118,8 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
                 ::core::option::Option::Some(&[#(#timer_methods),*]);
 
             #tables
+            #configure
+            #schedules
             #convert_timer
             #check_arguments
             #routes
@@ -255,23 +259,6 @@ fn account_arm(field: &Ident, call: &Tokens, refuse: &Tokens) -> Tokens {
 fn plain_call(method: &Method) -> Tokens {
     let (name, cx) = (&method.name, method.context());
     quote!(self.#name(#cx);)
-}
-
-/// Generates the code that creates the initial state.
-fn begin(methods: &[Method], state: &Type) -> Tokens {
-    let Some(init) = methods.iter().find(|method| method.kind == Kind::Init) else {
-        return quote!(::service::__private::without_configuration(config).map(|()| <#state as ::core::default::Default>::default()));
-    };
-    let name = &init.name;
-    let (checked, configuration) = match init.arguments.first() {
-        Some((_, kind)) => (None, Some(quote!(::service::__private::configuration::<#kind>(config)?))),
-        None => (Some(quote!(::service::__private::without_configuration(config)?;)), None),
-    };
-    quote! {
-        #checked
-        let made = ::service::__private::Returned(Self::#name(#configuration)).result();
-        made.map_err(|error| ::std::string::ToString::to_string(&error))
-    }
 }
 
 /// Generates the enum `Timer`, with a variant for each `#[timer]` method, to be passed to `Context::after`.

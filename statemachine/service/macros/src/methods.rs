@@ -18,6 +18,8 @@ pub(crate) enum Kind {
     Topics,
     Timer,
     Init,
+    /// `#[configure]`: gets the cluster's configuration in each new instance of the module.
+    Configure,
     Connected,
     Disconnected,
     /// `#[webhook]`: handles an HTTP request from another service. `#[webhook(unsigned)]` also accepts requests without
@@ -34,10 +36,11 @@ pub(crate) enum Kind {
 }
 
 /// The attributes that mark methods with a special purpose.
-const MARKS: [(&str, Kind); 8] = [
+const MARKS: [(&str, Kind); 9] = [
     ("topics", Kind::Topics),
     ("timer", Kind::Timer),
     ("init", Kind::Init),
+    ("configure", Kind::Configure),
     ("connected", Kind::Connected),
     ("disconnected", Kind::Disconnected),
     ("webhook", Kind::Webhook { unsigned: false }),
@@ -56,6 +59,8 @@ pub(crate) struct Method {
     pub(crate) returns: Type,
     /// Whether the method's body may use the state's fields.
     pub(crate) uses_self: bool,
+    /// The expression of a timer's schedule, if its attribute has one.
+    pub(crate) schedule: Option<proc_macro2::TokenStream>,
 }
 
 impl Method {
@@ -88,6 +93,7 @@ pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
     });
     let methods: Vec<Method> = functions.map(|function| method(function, state)).collect::<Result<_>>()?;
     for (kind, why) in [
+        (Kind::Configure, "only one method can be #[configure]"),
         (Kind::LoggedIn, "only one method can be #[logged_in]"),
         (Kind::Routes { writes: false }, "only one method with &self can be #[routes]"),
         (Kind::Routes { writes: true }, "only one method with &mut self can be #[routes]"),
@@ -113,7 +119,9 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
         }
         marked => Ok(marked.map(|(kind, _)| kind)),
     };
+    let schedule = crate::setup::parse_schedule(attributes);
     attributes.retain(|attribute| mark(attribute).is_none());
+    let schedule = schedule?;
     let receiver = signature.receiver().map(|receiver| match receiver.kind {
         syn::ReceiverKind::Reference(_, _, mutability) => (true, mutability.is_some()),
         _ => (false, receiver.mutability.is_some()),
@@ -177,6 +185,12 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
         Kind::Webhook { .. } if arguments.len() != 1 => return fault("#[webhook] takes one argument, a Webhook"),
         Kind::Routes { .. } if arguments.len() != 1 => return fault("#[routes] takes one argument, an HttpRequest"),
         Kind::LoggedIn if arguments.len() != 1 => return fault("#[logged_in] takes one argument, a Profile"),
+        Kind::Timer if schedule.is_some() && (takes_answer || !arguments.is_empty()) => {
+            return fault("a timer with a schedule takes the context alone");
+        }
+        Kind::Configure if takes_context || arguments.len() != 1 => {
+            return fault("#[configure] takes the configuration and nothing else");
+        }
         Kind::Init if takes_context || arguments.len() > 1 => {
             return fault("#[init] takes the configuration and nothing else");
         }
@@ -184,7 +198,7 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
     }
     let (name, doc, returns) = (signature.ident.clone(), doc(attributes), returns(&signature.output));
     let uses_self = crate::tables::mentions_self(quote!(#block));
-    Ok(Method { kind, name, doc, takes_context, takes_answer, arguments, returns, uses_self })
+    Ok(Method { kind, name, doc, takes_context, takes_answer, arguments, returns, uses_self, schedule })
 }
 
 /// Whether the last segment of the type's path is `name`.

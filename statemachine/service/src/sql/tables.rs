@@ -179,15 +179,21 @@ impl Tables {
     }
 
     /// Migrates the restored database, or an empty database if the snapshot had none, and creates the service's state.
-    /// The accounts in that state move into the database first, as migrations may refer to them.
-    pub(crate) fn take_over<S: Service>(&mut self, schema: u32, saved: Saved) -> Result<S, String> {
-        let Some(store) = &mut self.0 else { return S::restored(schema, saved) };
+    /// The accounts in that state move into the database first, as migrations may refer to them. `finish` gets the
+    /// state last, and may run SQL.
+    pub(crate) fn take_over<S: Service>(
+        &mut self,
+        schema: u32,
+        saved: Saved,
+        finish: impl FnOnce(S) -> Result<S, String>,
+    ) -> Result<S, String> {
+        let Some(store) = &mut self.0 else { return finish(S::restored(schema, saved)?) };
         let _scope = Scope::of_setup();
         let file = mem::take(&mut store.incoming).finish()?;
         let (convert, source) = accounts::intercept(store.definition.accounts, || S::decode_saved(schema, saved));
         let convert = convert?;
         store.replace(file, source, MigrateOptions::default())?;
-        let state = convert()?;
+        let state = finish(convert()?)?;
         store.commit()?;
         store.check_fit(|_| false)?;
         Ok(state)

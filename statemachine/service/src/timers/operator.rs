@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{NEVER_US, TimerId, TimerMethods, Timers, arguments_of, is_step, method_of};
+use super::{IN_CODE, NEVER_US, TimerId, TimerMethods, Timers, arguments_of, is_step, method_of};
 use crate::context::{One, json};
 
 /// The reserved user whose calls are routed to the timers instead of the service. No authentication method yields this
@@ -75,6 +75,9 @@ impl Timers {
     pub(crate) fn end(&mut self, request: &[u8], methods: Option<TimerMethods>) -> String {
         let is_known_step = |call: &str| is_step(call) && arguments_of(call, methods.unwrap_or_default()).is_some();
         let Some(number) = parse(request)["$end_timer"]["id"].as_u64() else { return invalid() };
+        if self.is_in_code(number) {
+            return json(&One("error", IN_CODE));
+        }
         let timer: Option<TimerId> = self.calls.keys().copied().find(|timer| timer.number == number);
         if timer.is_some_and(|timer| is_known_step(&self.calls[&timer])) {
             return json(&One(

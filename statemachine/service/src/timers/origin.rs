@@ -5,8 +5,8 @@
 //! a request gets a new key. Log indexes and timer numbers can't identify a request, because a restored cluster reuses
 //! them for other work. Instead, each timer has an [`Origin`]:
 //!
-//! - For a timer set by a client's request, it derives from the log entry's random seed, which is unique across
-//!   histories.
+//! - For a timer set by a client's request or by a schedule in the code, it derives from the log entry's random seed,
+//!   which is unique across histories.
 //! - For a timer set by another timer, it derives from the parent's origin and fetch response, and from the new timer's
 //!   call and [`Trigger`].
 //!
@@ -28,6 +28,11 @@ impl Origin {
     pub(crate) fn of_entry(entry: &statemachine::Context, number: u64) -> Self {
         let seed = u128::from_le_bytes(entry.seed);
         Self(seed as u64, (seed >> 64) as u64).derive(&[&entry.index.to_le_bytes(), &number.to_le_bytes()])
+    }
+
+    /// Derives a unique origin for the timer `number` from the seed of the log entry that initialises the module.
+    pub(super) fn of_setup(number: u64) -> Self {
+        Self(0, 0).derive(&[&statemachine::setup::next_seed(), &number.to_le_bytes()])
     }
 
     /// Derives the origin of a repeating timer's run at `due_us`.

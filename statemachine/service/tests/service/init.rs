@@ -34,7 +34,7 @@ fn state_is_created_without_a_configuration() {
     let door = Harness::<Door>::configured(" {}\n").swap::<Door>("").unwrap();
     assert!(door.state().open);
     let refused = door.swap::<Door>(r#"{"open": true}"#).err().unwrap();
-    assert!(refused.contains("take it with #[init]"), "{refused}");
+    assert!(refused.contains("take it with #[configure]"), "{refused}");
 }
 
 #[test]
@@ -77,4 +77,43 @@ impl GuardedDoor {
 fn service_whose_request_has_a_password_in_a_field_is_rejected() {
     let refused = Harness::<Door>::new().swap::<GuardedDoor>("").err().unwrap();
     assert!(refused.contains("the request `admit` takes `pwd`"), "{refused}");
+}
+
+mod configured {
+    use super::*;
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Room {
+        seats: u32,
+        taken: u32,
+    }
+
+    #[derive(Deserialize)]
+    struct Config {
+        seats: u32,
+    }
+
+    #[service(app = "room", schema = 1)]
+    impl Room {
+        #[configure]
+        fn configure(&mut self, Config { seats }: Config) -> Result<(), String> {
+            self.seats = seats;
+            if seats < self.taken { Err(format!("{} seats are taken", self.taken)) } else { Ok(()) }
+        }
+
+        fn take(&mut self) -> u32 {
+            self.taken += 1;
+            self.seats - self.taken
+        }
+    }
+
+    #[test]
+    fn configure_gets_each_configuration_with_the_current_state() {
+        let mut room = Harness::<Room>::configured(r#"{"seats": 2}"#);
+        assert_eq!(room.take(None), 1);
+        let mut room = room.swap::<Room>(r#"{"seats": 9}"#).unwrap();
+        assert_eq!(room.take(None), 7);
+        let rejection = room.swap::<Room>(r#"{"seats": 1}"#).err().expect("it is rejected");
+        assert!(rejection.contains("2 seats are taken"), "{rejection}");
+    }
 }

@@ -10,6 +10,7 @@ mod keys;
 mod logs;
 mod methods;
 mod routes;
+mod schedules;
 mod tables;
 mod time;
 mod timers;

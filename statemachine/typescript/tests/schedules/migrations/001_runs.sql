@@ -1,0 +1,1 @@
+create table run (what text not null);
