@@ -80,6 +80,11 @@ fi
 replace "$last" "$new"
 level_stays || fail "the level was raised though the upgrade is held"
 [[ $("$new" status) == *"held at feature level $old_level by n1, n2"* ]] || fail "status doesn't show the hold"
+if [ "$old_level" -lt 7 ]; then # The old program couldn't decode the entry.
+  echo "max_counters=20000" >"$dir/app.config"
+  told=$("$new" app-config "$dir/app.config" 2>&1) && fail "the configuration changes though the upgrade is held"
+  [[ $told == *"upgrade --finish"* ]] || fail "app-config doesn't name the hold: $told"
+fi
 # The old program can still return, and the hold outlasts the restarts.
 replace n1 "$old"
 replicas_are_equal "$new" || fail "the replicas differ after a downgrade"
@@ -87,6 +92,8 @@ replace n1 "$new"
 level_stays || fail "the level was raised after a restart though the upgrade is held"
 "$new" upgrade --finish >/dev/null || fail "the upgrade can't be finished"
 eventually has_level "$new_level" || fail "the level isn't $new_level though all members run the new program"
+echo "max_counters=30000" >"$dir/app.config"
+"$new" app-config "$dir/app.config" >/dev/null || fail "the configuration of the release's module can't be changed"
 "$new" limits --sessions 70000 >/dev/null || fail "limits can't be changed though all members know how"
 replicas_are_equal "$new" || fail "the replicas differ"
 
@@ -124,4 +131,5 @@ configure majority restored
 start "$new" restored
 wait_until_ready restored
 [ "$("$new" call "add load 1")" = $((calls + 2)) ] || fail "the continued store lacks calls"
+[ "$("$new" app-config)" = max_counters=30000 ] || fail "the continued store lacks the new configuration"
 echo "$title: feature level $old_level to $new_level; $calls calls, each executed once"

@@ -8,7 +8,7 @@ use replicator_tests::{Cluster, Load, chat, module, run, scenario, source};
 use crate::chat::chat_of_schema;
 
 /// Checks that `command` names `loss` and leaves the output of `probe` unchanged, and changes it with `--yes`.
-async fn needs_yes(cluster: &Cluster, command: &[&str], loss: &str, probe: &[&str]) -> Result<()> {
+pub(crate) async fn needs_yes(cluster: &Cluster, command: &[&str], loss: &str, probe: &[&str]) -> Result<()> {
     let before = cluster.replicator(probe).await?.exits(0)?.stdout;
     for format in ["table", "json"] {
         let refused = cluster.replicator(&[command, &["-o", format]].concat()).await?;
@@ -25,8 +25,9 @@ fn every_command_with_yes_has_a_test_without_a_terminal() -> Result<()> {
     let reference = fs::read_to_string(source().join("docs/reference/commands.md"))?;
     let sections = reference.split("\n#").filter(|section| section.contains("`--yes` |"));
     let commands: BTreeSet<_> = sections.filter_map(|text| text.lines().next()?.split("replicator ").nth(1)).collect();
-    // The tests of `dev`, `recover`, `upgrade` and the restores are in typescript.rs, recover.rs, swap.rs and lineages.rs.
-    let tested = ["dev", "import", "module activate", "module rollback", "recover", "sql", "upgrade"];
+    // The tests of `app-config`, `dev`, `recover`, `upgrade` and the restores are in app_config.rs, typescript.rs,
+    // recover.rs, swap.rs and lineages.rs.
+    let tested = ["app-config", "dev", "import", "module activate", "module rollback", "recover", "sql", "upgrade"];
     ensure!(commands == tested.into_iter().chain(["backup restore", "snapshot restore"]).collect(), "{commands:?}");
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! runs the tests of one file.
 
 mod alerts;
+mod app_config;
 mod auction;
 mod backups;
 mod bench;

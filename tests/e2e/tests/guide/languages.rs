@@ -12,8 +12,16 @@ fn pages_show_both_languages_from_tested_services() {
     let read = |path: &str| fs::read_to_string(source().join(path)).unwrap();
     let words = |code: &str| Vec::from_iter(code.split_whitespace()).join(" ");
     for (language, files) in [
-        ("rust", &["service/tests/service/guide.rs", "examples/auction/src/lib.rs", "examples/tally/src/lib.rs"][..]),
-        ("ts", &["typescript/tests/guide/app.ts"]),
+        (
+            "rust",
+            &[
+                "service/tests/service/guide.rs",
+                "service/tests/service/schedules.rs",
+                "examples/auction/src/lib.rs",
+                "examples/tally/src/lib.rs",
+            ][..],
+        ),
+        ("ts", &["typescript/tests/guide/app.ts", "typescript/tests/schedules/app.ts"]),
     ] {
         let tested: String = files.iter().map(|file| words(&read(&format!("statemachine/{file}")))).collect();
         for name in ["context", "fetch", "webhooks", "users", "live"] {

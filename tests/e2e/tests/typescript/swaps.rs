@@ -1,4 +1,4 @@
-//! Tests what an operator learns before and during a long swap.
+//! Tests what an operator learns before a swap, and during a long one.
 
 use std::path::Path;
 
@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use replicator_tests::{scenario, wait_until_within};
 
 use super::{Folder, STEP_MAX};
+use crate::losses::needs_yes;
 
 /// A statement that runs for some seconds.
 const SLOW: &str =
@@ -69,6 +70,64 @@ fn pause_names_the_backfill_that_a_later_file_forces() {
             let tried = cluster.replicator(&["module", "activate", &module, "--dry-run", "--max-pause", "100"]).await?;
             let remarks = tried.exits(0)?.stderr;
             ensure!(remarks.contains("includes the backfill at 002_fill.sql:2") == is_forced, "{remarks}");
+        }
+        Ok(())
+    });
+}
+
+/// A service whose timer `NAME` is repeated by the request `subscribe`, and whose timer `count` has a `SCHEDULE`.
+const SHOP: &str = r#"import { configuration, query, request, service, sql, t, timer } from "replicator";
+const config = configuration({ step: t.int.optional() });
+const carts = new Map<string, string>();
+const count = timer({}, () => sql`update counter set value = value + ${config().step ?? 1}`.run())SCHEDULE;
+const NAME = timer({}, () => {});
+const methods = {
+  put: request({}, () => void carts.set("bob", "tea")),
+  subscribe: request({}, (cx) => void cx.every(86_400_000, NAME, {})),
+  carts: query({}, t.int, () => carts.size),
+  value: query({}, t.int, () => sql`select value from counter`.one(t.int)),
+};
+export default service({ app: "shop", methods, timers: { count, NAME } });"#;
+
+async fn build_shop(app: &Folder, name: &str, schedule: &str) -> Result<String> {
+    app.write("app.ts", SHOP.replace("NAME", name).replace("SCHEDULE", schedule))?;
+    build(app, name, &[]).await
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn swap_asks_before_it_drops_variables_or_timers_and_schedules_follow_the_code() {
+    scenario(async |s| {
+        let app = Folder::new(s, "shop").await?;
+        let first = build_shop(&app, "monthly", ".every(1000)").await?;
+        let second = build_shop(&app, "bill", "").await?;
+        let mut cluster = s.cluster(1, Path::new(&first)).await?;
+        let step = s.file("step.json", r#"{"step": 1000000}"#)?.display().to_string();
+        cluster.replicator(&["app-config", &step]).await?.exits(0)?;
+        cluster.restart(0).await?;
+        wait_until_within(STEP_MAX, "the schedule runs with the new configuration", async || {
+            let value: u64 = cluster.replicator(&["query", "value"]).await?.exits(0)?.stdout.trim().parse()?;
+            ensure!(value >= 1_000_000, "the value is {value}");
+            Ok(())
+        })
+        .await?;
+
+        // Neither the end of a schedule in the code nor an unchanged variable is a loss.
+        cluster.replicator(&["module", "activate", &second]).await?.exits(0)?;
+        let timers = cluster.replicator(&["timers", "-o", "json"]).await?.exits(0)?.json()?;
+        ensure!(timers["total"] == 0, "{timers}");
+
+        cluster.replicator(&["call", "subscribe"]).await?.exits(0)?;
+        let saved = s.dir().join("saved").display().to_string();
+        let rollback = ["module", "rollback", "--save-dir", &saved];
+        needs_yes(&cluster, &rollback, "bill: 1 repeated timer", &["timers", "--method", "bill"]).await?;
+
+        let none = s.file("none.json", "{}")?.display().to_string();
+        for command in [&["app-config", &none][..], &["module", "activate", &second, "--save-dir", &saved]] {
+            cluster.replicator(&["call", "put"]).await?.exits(0)?;
+            // The check begins at the newest image, in which the variable has changed already.
+            cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+            needs_yes(&cluster, command, "app.ts: carts", &["query", "carts"]).await?;
         }
         Ok(())
     });
