@@ -276,9 +276,9 @@ impl ReplicatorService for ClientApi {
             (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
         let memory = memory_of(request.extensions());
         let subscriber = Subscriber { node, application, user, caller, topics, memory: memory.clone() };
-        let rules = subscriber.check().await?;
+        let permission = subscriber.check().await?;
         let events = subscribe::subscribe(self.node.clone(), memory, request.into_inner(), deadline).await;
-        let events = events.map(|events| subscriber.watch_permission(rules, events));
+        let events = events.map(|events| permission.until_revoked(events));
         self.respond(events.map(|events| Box::pin(subscribe::responses(events)) as _))
     }
 }

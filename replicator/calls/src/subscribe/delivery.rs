@@ -31,6 +31,10 @@ impl EventBatch {
         Some(Event { batch: self, shared: self.events.get(number)? })
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = Event<'_>> {
+        self.events.iter().map(|shared| Event { batch: self, shared })
+    }
+
     /// Keeps only the events for which `wanted` returns true.
     pub fn retain(&mut self, wanted: impl Fn(Event<'_>) -> bool) {
         let mut events = mem::take(&mut self.events);

@@ -33,9 +33,11 @@ impl ApplyLoop {
         self.entry_began = Instant::now();
         let mut publish_at = self.entry_began + RESULTS_DELAY_MAX;
         for (position, encoded) in batch {
-            // Publish early if the batch is slow, or after a swap: subscribers must learn of a new module before its
-            // first event (safety rule 24).
-            let is_due = self.entry_began >= publish_at || self.machine.modules().last() != self.state.modules.last();
+            // Publish early if the batch is slow. Do so after a swap or a logout too: subscribers must learn of these
+            // before the next event (safety rule 24).
+            let is_due = results.has_logout
+                || self.entry_began >= publish_at
+                || self.machine.modules().last() != self.state.modules.last();
             if is_due && results.is_live && !self.quarantine.is_silent() {
                 self.publish_results(results);
                 if let Some(log_time) = self.turns.turn_within_batch(self.log_began.elapsed()) {
@@ -118,6 +120,8 @@ impl ApplyLoop {
         }
         self.hub.publish(position.index, &applied.pushes);
         self.hub.changes.record(position.index, &applied);
+        // A login evicts another one if its user has too many.
+        results.has_logout = matches!(applied.outcome, Outcome::LoggedOut { .. } | Outcome::LoggedIn);
         self.state.count_memory_refusal(position, &applied.outcome);
         if results.has_waiters {
             let digest = self.machine.digest();

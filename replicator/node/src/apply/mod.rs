@@ -125,6 +125,8 @@ struct BatchResult {
     /// True if this node needed any outcome when the batch began. Checking once suffices, because a waiter is
     /// registered before its entry is proposed.
     has_waiters: bool,
+    /// True if the last entry may have ended a stored login.
+    has_logout: bool,
     /// The entries' outcomes. Empty unless `has_waiters`.
     finished: Vec<(Seed, EntryOutcome)>,
     digests: Vec<(LogIndex, Digest)>,
@@ -239,6 +241,7 @@ impl ApplyLoop {
         let mut results = BatchResult {
             is_live: true,
             has_waiters,
+            has_logout: false,
             finished: Vec::with_capacity(if has_waiters { entries } else { 0 }),
             digests: Vec::with_capacity(entries),
             checkpoints: Vec::new(),

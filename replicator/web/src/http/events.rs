@@ -64,7 +64,7 @@ pub(super) async fn subscribe_events(
     subscriber: Subscriber,
     last: Option<String>,
 ) -> Result<impl Stream<Item = Message> + Send + use<>, HttpError> {
-    let rules = subscriber.check().await?;
+    let permission = subscriber.check().await?;
     let (node, topics) = (subscriber.node.clone(), subscriber.topics.clone());
     let after = last.map(|last| {
         let foreign = format!("the Last-Event-ID {last:?} doesn't come from this cluster");
@@ -74,7 +74,7 @@ pub(super) async fn subscribe_events(
     let events =
         subscribe::subscribe(node.clone(), subscriber.memory.clone(), request, Instant::now() + DEADLINE).await;
     let events = events.map_err(|error| errors::error_with_details(&node, error))?;
-    Ok(subscriber.watch_permission(rules, events))
+    Ok(permission.until_revoked(events))
 }
 
 /// True if the client accepts server-sent events but no JSON, like a browser's `EventSource`.

@@ -1,6 +1,6 @@
 //! The topic subscriptions of `/v1/watch`. Each topic resumes from its own cursor, and is rejected independently.
 
-use std::{collections::HashMap, mem, time::Instant};
+use std::{collections::HashMap, time::Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
@@ -18,7 +18,7 @@ use super::{
 use crate::{
     DEADLINE, errors,
     subscribe::{TOPICS_MAX, push_cursor, subscribe},
-    users::{Guarded, Subscriber, Verdict},
+    users::{Guarded, Subscriber},
 };
 
 /// The topics of a stream, each with the cursor after which its events are sent. None means only new events.
@@ -55,13 +55,12 @@ pub(super) async fn follow(
     for topic in subscriber.topics.split_off(subscriber.topics.len().min(TOPICS_MAX)) {
         refuse(topic, &over_limit(TOPICS_MAX));
     }
-    let Verdict { rules, refused } = subscriber.judge().await?;
+    let (mut permission, refused) = subscriber.authorize().await?;
     for (topic, status) in refused {
-        subscriber.topics.retain(|other| *other != topic);
         refuse(topic, &status.into());
     }
     let mut followed = FollowedTopics::default();
-    for topic in mem::take(&mut subscriber.topics) {
+    for topic in permission.topics().iter().cloned() {
         let after = cursor_in(positions.get(&topic))?;
         match after.map_or(Ok(()), |after| node.requests.check_lineage(Lineage(after.lineage))) {
             Ok(()) => {
@@ -91,9 +90,9 @@ pub(super) async fn follow(
     // client has read nothing from the stream yet, so it can't miss an event that it relies on.
     let now = PushCursor::end_of(node.requests.applied_index().get());
     followed.0.values_mut().for_each(|after| *after = after.or(Some(now)));
-    subscriber.topics = followed.0.keys().cloned().collect();
+    permission.retain(|topic| followed.0.contains_key(topic));
 
-    let texts = subscriber.guard(rules, with_end(events)).flat_map(move |message| match message {
+    let texts = permission.guard(with_end(events)).flat_map(move |message| match message {
         Guarded::Message(message) => {
             texts_of(message, Form::Watched, |event| followed.wants(event.topic(), event.cursor())).left_stream()
         }

@@ -2,7 +2,7 @@
 //! server-sent events.
 //!
 //! The field `event` names the kind of each message: `topic` (an event), `result` (of a live query), `refused` (a topic
-//! or query that the stream doesn't deliver), or `cluster` (the active module and the nodes).
+//! or query that the stream doesn't deliver), or `cluster` (the active module, the nodes and the caller).
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use replicator_environment::HeldMemory;
 use replicator_node::{CurrentState, Node};
 use replicator_proto::replicator::v1::{self as pb, subscribe_response::Item};
+use replicator_types::User;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use statemachine_wire::surrogates::replace_halves;
@@ -105,8 +106,8 @@ pub(super) async fn watch(
                 follow(subscriber, &positions, refused.collect()).await?.boxed()
             }
         };
-        let results = live::results(&node, user, caller, queries).await?;
-        Ok(add_cluster_changes(node, pages.clone(), stream::select(events, results)))
+        let results = live::results(&node, user.clone(), caller, queries).await?;
+        Ok(add_cluster_changes(node, pages.clone(), user, stream::select(events, results)))
     };
     let messages = messages.await;
     if !may_compress {
@@ -154,10 +155,11 @@ pub(super) fn with_end(events: impl Stream<Item = Message>) -> impl Stream<Item 
 fn add_cluster_changes(
     node: Arc<Node>,
     pages: Pages,
+    user: Option<User>,
     messages: impl Stream<Item = Text> + Send + 'static,
 ) -> impl Stream<Item = Text> + Send {
     stream::unfold((Box::pin(messages), None), move |(mut messages, last_module)| {
-        let (node, pages) = (node.clone(), pages.clone());
+        let (node, pages, user) = (node.clone(), pages.clone(), user.clone());
         async move {
             let text = messages.next().await?;
             // Wait for the node to catch up only at first. Later messages include heartbeats, which must not be
@@ -169,16 +171,17 @@ fn add_cluster_changes(
             let Some(state) = state.filter(|state| Some(state.module) != last_module) else {
                 return Some((text, (messages, last_module)));
             };
-            let news = cluster_text(&pages, &state).await;
+            let news = cluster_text(&pages, &state, user.as_ref()).await;
             Some((text.map(|text| news + &text), (messages, Some(state.module))))
         }
     })
 }
 
-/// Formats a `cluster` message: the active module's hash, its page's id, and the URLs of all nodes.
-async fn cluster_text(pages: &Pages, state: &CurrentState) -> String {
+/// Formats a `cluster` message: the active module's hash, its page's id, the URLs of all nodes, and the caller.
+async fn cluster_text(pages: &Pages, state: &CurrentState, user: Option<&User>) -> String {
     let page = pages.active_module_page(state).await.map(|page| page.id.clone());
-    let told = json!({ "module": state.module.to_string(), "page": page, "nodes": pages.nodes() });
+    let user = user.map(User::as_str);
+    let told = json!({ "module": state.module.to_string(), "page": page, "nodes": pages.nodes(), "user": user });
     format!("event: cluster\n{}\n", data(&told.to_string()))
 }
 

@@ -24,7 +24,7 @@ use replicator_node::{Node, config::AccessConfig};
 use replicator_types::{LoginHash, User};
 use tonic::{Status, codegen::http::HeaderMap};
 
-pub(crate) use self::topics::{Guarded, Verdict};
+pub(crate) use self::topics::Guarded;
 pub use self::{
     identified::AdmittedCaller, identified::bearer_token, identified::user_of, identified::webhook_method,
     rate::WrongSignatures, topics::Subscriber,

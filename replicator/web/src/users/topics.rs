@@ -1,25 +1,24 @@
-//! Authorizes subscriptions. The module decides who may subscribe to a topic, in a query that its interface names.
+//! Authorizes subscriptions. The module decides who may follow a topic, in a query that its interface names.
 //!
-//! A running subscription is reauthorized periodically. After a module activation, or after the node had to catch up,
-//! it delivers no event until it is reauthorized.
+//! A subscription watches that query for each of its topics, as a live query. An event is held back until the query has
+//! a result that holds at the event's log index or later. So no event follows the write that ends the right, and other
+//! writes cost no evaluation. The live queries are replaced when the access rules change (safety rule 24).
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use futures::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, future::join_all, stream};
 use replicator_calls::current_state;
-use replicator_node::{CallerId, Node, RulesVersion};
-use replicator_proto::replicator::v1 as pb;
-use replicator_types::{User, is_planted};
+use replicator_node::{CallerId, LiveQuery, LiveResult, Node, NodeError, QueryRequest, RulesVersion};
+use replicator_types::{LogIndex, User, is_planted};
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::{DEADLINE, errors, http::Application, memory::CallMemory, query, subscribe::Delivery};
-
-/// Interval at which a running subscription is reauthorized.
-const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+use crate::{
+    DEADLINE, errors,
+    http::Application,
+    memory::CallMemory,
+    subscribe::{Delivery, EventBatch},
+};
 
 /// A user who wants to subscribe to topics.
 #[derive(Clone)]
@@ -32,17 +31,25 @@ pub struct Subscriber {
     pub memory: CallMemory,
 }
 
-/// The module's authorization decision about a subscriber's topics.
-pub(crate) struct Verdict {
-    /// The version of the access rules under which the module decided.
-    pub(crate) rules: RulesVersion,
-    /// The topics to which the user may not subscribe, each with the reason.
-    pub(crate) refused: Vec<(String, Status)>,
+/// A subscriber's right to follow its topics, which any write can end.
+pub struct Permission {
+    /// Has only the topics that aren't refused.
+    subscriber: Subscriber,
+    /// The version of the access rules under which `queries` were chosen.
+    rules: RulesVersion,
+    /// Each topic with its authorization query. Empty if the module has no such query, and so admits everybody.
+    queries: Vec<(String, LiveQuery)>,
 }
+
+/// Topics that the user may not follow, each with the reason.
+type Refusals = Vec<(String, Status)>;
+
+/// Topics with the result of their authorization query. None if this node no longer evaluates the query.
+type Verdicts = Vec<(String, Option<LiveResult>)>;
 
 type Message = Result<Delivery, Status>;
 
-/// An item of the stream that [`Subscriber::guard`] returns.
+/// An item of the stream that [`Permission::guard`] returns.
 pub(crate) enum Guarded {
     Message(Message),
     /// Access to this topic was revoked. The consumer must filter its events out of all later messages.
@@ -50,67 +57,60 @@ pub(crate) enum Guarded {
 }
 
 impl Subscriber {
-    /// Checks that the user may subscribe to all topics. Returns the version of the access rules that applied.
+    /// Checks that the user may subscribe to all topics.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if a topic is denied, or the error of the module's query.
-    pub async fn check(&self) -> Result<RulesVersion, Status> {
-        let Verdict { rules, refused } = self.judge().await?;
-        refused.into_iter().next().map_or(Ok(rules), |(_, refusal)| Err(refusal))
+    pub async fn check(&self) -> Result<Permission, Status> {
+        let (permission, refused) = self.authorize().await?;
+        refused.into_iter().next().map_or(Ok(permission), |(_, refusal)| Err(refusal))
     }
 
-    /// Runs the module's authorization query for each topic, after a linearizable read (safety rule 24).
+    /// Asks the module about each topic, after a linearizable read. The permission covers the topics that aren't refused.
     ///
     /// # Errors
     /// If this node can't query the module now.
-    pub(crate) async fn judge(&self) -> Result<Verdict, Status> {
-        let (node, deadline) = (&self.node, || Instant::now() + DEADLINE);
-        let mut state =
-            node.requests.latest(deadline()).await.map_err(|error| errors::error_with_details(node, error))?;
+    pub(crate) async fn authorize(&self) -> Result<(Permission, Refusals), Status> {
+        let mut state = self.node.requests.latest(deadline()).await.map_err(|error| self.status(error))?;
         loop {
-            let described = self.application.description(node, state.module).await?;
-            let Some(method) = described.topics() else {
-                return Ok(Verdict { rules: state.rules, refused: Vec::new() });
-            };
-            let refused = self.refused_topics(method).await?;
+            let described = self.application.description(&self.node, state.module).await?;
+            let mut permission = Permission { subscriber: self.clone(), rules: state.rules, queries: Vec::new() };
+            let Some(method) = described.topics() else { return Ok((permission, Vec::new())) };
+            permission.queries = self.watch_topics(method)?;
+            let verdicts = permission.verdicts_at(self.applied_index(), |_| true).await?;
             // Retry if another module was activated meanwhile: it may lack `method`, or give it another meaning.
-            let after = current_state(node, deadline()).await?;
+            let after = current_state(&self.node, deadline()).await?;
             if after.module == state.module {
-                return Ok(Verdict { rules: state.rules, refused });
+                let refused = self.refusals(verdicts)?;
+                permission.revoke(&refused);
+                return Ok((permission, refused));
             }
             state = after;
         }
     }
 
-    /// Like [`Self::judge`], but skips the linearizable read if the module has no authorization query.
-    async fn judge_again(&self) -> Result<Verdict, Status> {
-        let state = current_state(&self.node, Instant::now() + DEADLINE).await?;
-        let described = self.application.description(&self.node, state.module).await?;
-        match described.topics() {
-            Some(_) => self.judge().await,
-            None => Ok(Verdict { rules: state.rules, refused: Vec::new() }),
-        }
-    }
-
-    fn judge_later(self: Arc<Self>) -> BoxFuture<'static, Result<Verdict, Status>> {
-        let pause = tokio::time::sleep(PERMISSION_CHECK_INTERVAL);
-        async move {
-            pause.await;
-            Box::pin(self.judge_again()).await // Boxed, so that it takes no memory during the pause.
-        }
-        .boxed()
-    }
-
-    async fn refused_topics(&self, method: &str) -> Result<Vec<(String, Status)>, Status> {
-        let (mut refused, consistency) = (Vec::new(), pb::Consistency::Local.into());
+    /// Starts the live query `method` for each topic.
+    fn watch_topics(&self, method: &str) -> Result<Vec<(String, LiveQuery)>, Status> {
         // Pages that need no events subscribe to the empty topic, to which no module sends any.
-        for topic in self.topics.iter().filter(|topic| !topic.is_empty()) {
+        let topics = || self.topics.iter().filter(|topic| !topic.is_empty());
+        let queries = topics().map(|topic| {
             let request = format!("{{{}:[{}]}}", Value::from(method), Value::from(topic.as_str()));
-            let request = pb::QueryRequest { request: request.into(), consistency, ..pb::QueryRequest::default() };
-            let answer =
-                query::query(&self.node, self.user.clone(), self.caller, request, Instant::now() + DEADLINE).await;
-            let refusal = match answer.map_err(Status::from) {
-                Ok(answer) if answer.response[..] == *br#"{"ok":true}"# => continue,
+            (QueryRequest { session: None, user: self.user.clone(), request: request.into() }, None)
+        });
+        let queries = self.node.reads.watch_applied(self.caller, queries.collect());
+        Ok(topics().cloned().zip(queries.map_err(|error| self.status(error))?).collect())
+    }
+
+    /// Returns the topics whose verdict is anything but `true`.
+    ///
+    /// # Errors
+    /// If this node has failed to evaluate a query, so that the client should try again.
+    fn refusals(&self, verdicts: Verdicts) -> Result<Refusals, Status> {
+        let mut refused = Vec::new();
+        for (topic, verdict) in verdicts {
+            let ended = || Status::unavailable("this node no longer checks the permission; go on at another node");
+            let refusal = match verdict.ok_or_else(ended)?.reply.map_err(|error| self.status(error)) {
+                Ok(reply) if reply[..] == *br#"{"ok":true}"# => continue,
                 Ok(_) => {
                     let who = name_in_refusal(self.user.as_ref());
                     Status::permission_denied(format!("{who} may not follow the topic {topic:?}"))
@@ -120,56 +120,146 @@ impl Subscriber {
                 }
                 Err(trap) => trap,
             };
-            refused.push((topic.clone(), refusal));
+            refused.push((topic, refusal));
         }
         Ok(refused)
     }
 
-    /// Forwards the `messages` of a subscription that was authorized under `rules`, and inserts a [`Guarded::Refused`]
-    /// when a topic is revoked. Ends with an error if events arrive while a necessary reauthorization fails.
-    pub(crate) fn guard<S: Stream<Item = Message> + Send>(
-        self,
-        rules: RulesVersion,
-        messages: S,
-    ) -> impl Stream<Item = Guarded> + Send + use<S> {
-        let subscriber = Arc::new(self);
-        let permission = Permission { next_verdict: subscriber.clone().judge_later(), subscriber, rules: Some(rules) };
-        let steps = stream::unfold(Some((permission, Box::pin(messages))), |running| async move {
+    fn applied_index(&self) -> LogIndex {
+        self.node.requests.applied_index().get()
+    }
+
+    fn status(&self, error: NodeError) -> Status {
+        errors::error_with_details(&self.node, error).into()
+    }
+}
+
+impl Permission {
+    pub(crate) fn topics(&self) -> &[String] {
+        &self.subscriber.topics
+    }
+
+    /// Keeps only the topics for which `is_followed` returns true.
+    pub(crate) fn retain(&mut self, is_followed: impl Fn(&str) -> bool) {
+        self.subscriber.topics.retain(|topic| is_followed(topic));
+        self.queries.retain(|(topic, _)| is_followed(topic));
+    }
+
+    /// Forwards the `messages` of a subscription, and inserts a [`Guarded::Refused`] when a topic is revoked. Ends with
+    /// an error if the permission can't be checked.
+    pub(crate) fn guard<S: Stream<Item = Message> + Send>(self, messages: S) -> impl Stream<Item = Guarded> + Send {
+        let steps = stream::unfold(Some((self, Box::pin(messages))), |running| async move {
             let (mut permission, mut messages) = running?;
-            let (verdict, message) = tokio::select! {
-                biased;
-                verdict = &mut permission.next_verdict => (Some(verdict), None),
-                message = messages.next() => (None, Some(message?)),
-            };
-            let (refused, message) = match (verdict, message) {
-                (Some(verdict), message) => (permission.renew(verdict.ok()), message),
-                (None, events @ Some(Ok(Delivery::Events(_)))) if !permission.is_valid() => {
-                    let verdict = Box::pin(permission.subscriber.judge_again()).await;
-                    match verdict {
-                        Ok(verdict) => (permission.renew(Some(verdict)), events),
-                        Err(status) => (Vec::new(), Some(Err(status))),
-                    }
-                }
-                (None, message) => (Vec::new(), message),
-            };
-            let running = message.as_ref().is_none_or(Result::is_ok).then_some((permission, messages));
-            Some((stream::iter(refused.into_iter().chain(message.map(Guarded::Message))), running))
+            let (mut message, mut refused) = (messages.next().await?, Vec::new());
+            if let Ok(delivery) = &message
+                && let Err(status) = permission.review(delivery, &mut refused).await
+            {
+                message = Err(status);
+            }
+            let running = message.is_ok().then_some((permission, messages));
+            let refused = refused.into_iter().map(|(topic, status)| Guarded::Refused(topic, status));
+            Some((stream::iter(refused.chain([Guarded::Message(message)])), running))
         });
         steps.flatten()
     }
 
     /// Forwards `messages` until access to any topic is revoked. The client learns the reason when it resubscribes.
-    /// `rules` is the result of [`Self::check`].
-    pub fn watch_permission<S: Stream<Item = Message> + Send>(
-        self,
-        rules: RulesVersion,
-        messages: S,
-    ) -> impl Stream<Item = Message> + Send + use<S> {
-        tokio_stream::StreamExt::map_while(self.guard(rules, messages), |guarded| match guarded {
+    pub fn until_revoked<S: Stream<Item = Message> + Send>(self, messages: S) -> impl Stream<Item = Message> + Send {
+        tokio_stream::StreamExt::map_while(self.guard(messages), |guarded| match guarded {
             Guarded::Message(message) => Some(message),
             Guarded::Refused(..) => None,
         })
     }
+
+    /// Revokes the topics that the user may no longer follow, and adds them to `refused`. Events wait for the verdicts
+    /// on their topics. Progress messages are heartbeats, so they use only the verdicts that have already changed.
+    ///
+    /// The slow paths are boxed, so that an idle subscription reserves no memory for them.
+    async fn review(&mut self, delivery: &Delivery, refused: &mut Refusals) -> Result<(), Status> {
+        let rules = self.subscriber.node.requests.try_current().map(|state| state.rules);
+        let may_be_outdated = rules.map_or(matches!(delivery, Delivery::Events(_)), |rules| rules != self.rules);
+        if may_be_outdated && !is_planted("kept-subscription") {
+            Box::pin(self.adopt_new_rules(refused)).await?;
+        }
+        if self.queries.is_empty() {
+            return Ok(());
+        }
+        let verdicts = match delivery {
+            Delivery::Events(batch) => Box::pin(self.verdicts_on(batch)).await?,
+            Delivery::Progress(_) => self.changed_verdicts(),
+        };
+        let denied = self.subscriber.refusals(verdicts)?;
+        // A module that was activated meanwhile may have another authorization query.
+        if !denied.is_empty() && !Box::pin(self.adopt_new_rules(refused)).await? {
+            self.revoke(&denied);
+            refused.extend(denied);
+        }
+        Ok(())
+    }
+
+    /// Authorizes the subscriber again if the access rules have changed, and returns whether they have. Adds the revoked
+    /// topics to `refused`.
+    async fn adopt_new_rules(&mut self, refused: &mut Refusals) -> Result<bool, Status> {
+        let Subscriber { node, application, .. } = &self.subscriber;
+        let state = current_state(node, deadline()).await?;
+        if state.rules == self.rules {
+            return Ok(false);
+        }
+        // A module that admits everybody needs no linearizable read.
+        if application.description(node, state.module).await?.topics().is_none() {
+            (self.rules, self.queries) = (state.rules, Vec::new());
+        } else {
+            let (permission, denied) = self.subscriber.authorize().await?;
+            *self = permission;
+            refused.extend(denied);
+        }
+        Ok(true)
+    }
+
+    /// Returns verdicts on the topics of `batch` that are at least as recent as its events.
+    async fn verdicts_on(&mut self, batch: &EventBatch) -> Result<Verdicts, Status> {
+        let last = batch.iter().try_fold(LogIndex(0), |last, event| Some(last.max(event.cursor()?.index)));
+        let index = match last {
+            Some(index) => index,
+            // A query's event has no log index, and may come from a replica that is ahead of this one.
+            None => {
+                let subscriber = &self.subscriber;
+                subscriber.node.requests.latest(deadline()).await.map_err(|error| subscriber.status(error))?;
+                subscriber.applied_index()
+            }
+        };
+        let mut topics = BTreeSet::new();
+        topics.extend(batch.iter().map(|event| event.topic()));
+        self.verdicts_at(index, |topic| topics.contains(topic)).await
+    }
+
+    /// Returns verdicts that hold at the log index `index` or later, on the topics for which `is_wanted` returns true.
+    async fn verdicts_at(&mut self, index: LogIndex, is_wanted: impl Fn(&str) -> bool) -> Result<Verdicts, Status> {
+        let (topics, queries): (Vec<_>, Vec<_>) = (self.queries.iter_mut())
+            .filter(|(topic, _)| is_wanted(topic))
+            .map(|(topic, query)| (topic.clone(), query.result_at(index)))
+            .unzip();
+        let late = |_| Status::unavailable("the permission wasn't checked in time; try again, or another node");
+        let results = tokio::time::timeout(DEADLINE, join_all(queries)).await.map_err(late)?;
+        Ok(topics.into_iter().zip(results).collect())
+    }
+
+    /// Returns the verdicts that differ from the last ones, without waiting.
+    fn changed_verdicts(&mut self) -> Verdicts {
+        let changed = |(topic, query): &mut (String, LiveQuery)| {
+            query.next().now_or_never().map(|verdict| (topic.clone(), verdict))
+        };
+        self.queries.iter_mut().filter_map(changed).collect()
+    }
+
+    fn revoke(&mut self, refused: &Refusals) {
+        let refused: BTreeSet<&str> = refused.iter().map(|(topic, _)| topic.as_str()).collect();
+        self.retain(|topic| !refused.contains(topic));
+    }
+}
+
+fn deadline() -> Instant {
+    Instant::now() + DEADLINE
 }
 
 /// Returns the caller's name for an error message. Hides a login secret's hash, which would mean nothing to the reader.
@@ -178,34 +268,6 @@ fn name_in_refusal(user: Option<&User>) -> &str {
         None => "an anonymous caller",
         Some(name) if name.starts_with("login:") => "this caller",
         Some(name) => name,
-    }
-}
-
-/// The authorization state of a running subscription.
-struct Permission {
-    subscriber: Arc<Subscriber>,
-    /// The rules version of the last verdict. None if the last periodic check failed.
-    rules: Option<RulesVersion>,
-    next_verdict: BoxFuture<'static, Result<Verdict, Status>>,
-}
-
-impl Permission {
-    /// Returns true if the last verdict still applies: the node is caught up, and the access rules are unchanged.
-    fn is_valid(&self) -> bool {
-        let state = self.subscriber.node.requests.try_current();
-        state.is_some_and(|state| Some(state.rules) == self.rules) || is_planted("kept-subscription")
-    }
-
-    /// Stores `verdict` (None if the check failed), drops its denied topics, and schedules the next check. Returns the
-    /// revocations.
-    fn renew(&mut self, verdict: Option<Verdict>) -> Vec<Guarded> {
-        self.rules = verdict.as_ref().map(|verdict| verdict.rules);
-        let refused = verdict.map(|verdict| verdict.refused).unwrap_or_default();
-        for (topic, _) in &refused {
-            Arc::make_mut(&mut self.subscriber).topics.retain(|other| other != topic);
-        }
-        self.next_verdict = self.subscriber.clone().judge_later();
-        refused.into_iter().map(|(topic, status)| Guarded::Refused(topic, status)).collect()
     }
 }
 

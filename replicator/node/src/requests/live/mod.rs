@@ -30,7 +30,7 @@ use futures::{FutureExt as _, future::OptionFuture};
 use replicator_environment::contain_panics;
 use replicator_scheduler::{CallerId, LIVE_INTERVAL_MIN, LiveId};
 use replicator_types::LogIndex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::watcher::{LiveQuery, LiveResult, ResultTag};
 use self::{
@@ -61,13 +61,24 @@ pub(super) struct LiveQueries {
     watcher_permits: Arc<Semaphore>,
     /// Wakes the task that evaluates the queries.
     wake: Notify,
+    /// The log index up to which all entries have invalidated the queries that depend on them.
+    invalidated: watch::Sender<LogIndex>,
 }
 
 impl LiveQueries {
     /// `bytes_max` limits the memory of all queries with their results.
     pub(super) fn new(bytes_max: usize) -> Self {
         let queries = Mutex::new(Queries::new(bytes_max));
-        Self { queries, watcher_permits: Arc::new(Semaphore::new(WATCHERS_MAX)), wake: Notify::new() }
+        let watcher_permits = Arc::new(Semaphore::new(WATCHERS_MAX));
+        Self { queries, watcher_permits, wake: Notify::new(), invalidated: watch::Sender::default() }
+    }
+
+    /// Returns the evaluation task's next step. The changes of all entries up to `applied` must have been passed to
+    /// [`Queries::outdate`].
+    fn next_step(&self, applied: LogIndex, now: Instant) -> Next {
+        let next = self.queries().next(applied, now);
+        self.invalidated.send_if_modified(|index| mem::replace(index, applied) != applied);
+        next
     }
 
     /// Runs the evaluation task `evaluating`. If it panics, all watchers' streams end, and the next watcher starts a
@@ -107,6 +118,17 @@ impl LiveQueries {
         Some(results)
     }
 
+    /// Makes the next value of `results` hold at the log index `index` or later. Wakes the evaluation task only if an
+    /// entry has invalidated the latest result. Returns `None` if the query was removed.
+    async fn catch_up(&self, results: &mut Results, index: LogIndex) -> Option<()> {
+        self.invalidated.subscribe().wait_for(|invalidated| *invalidated >= index).await.ok()?;
+        self.queries().catch_up(results, index)?;
+        if results.first.is_some() {
+            self.wake.notify_one();
+        }
+        Some(())
+    }
+
     /// Removes a watcher. If no query remains, wakes the evaluation task so that it exits.
     fn leave(&self, query: LiveId) {
         if self.queries().leave(query) {
@@ -128,6 +150,19 @@ impl Reads {
         deadline: Instant,
     ) -> Result<Vec<LiveQuery>, NodeError> {
         self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
+        self.watch_applied(caller, queries)
+    }
+
+    /// Like [`Self::watch`], for a caller that has just done a linearizable read: each first result includes the
+    /// entries that this replica has applied.
+    ///
+    /// # Errors
+    /// If a limit on watchers, queries or their memory is reached.
+    pub fn watch_applied(
+        self: &Arc<Self>,
+        caller: CallerId,
+        queries: Vec<(QueryRequest, Option<ResultTag>)>,
+    ) -> Result<Vec<LiveQuery>, NodeError> {
         let must_see = self.requests.applied().borrow().index().unwrap_or_default();
         let watched = queries.into_iter().map(|(query, known)| self.live.watch(caller, query, must_see, known));
         let watched: Option<Vec<_>> = watched.collect();
@@ -151,7 +186,7 @@ impl Reads {
                     self.live.queries().outdate_time();
                 }
             }
-            let next = self.live.queries().next(index, began);
+            let next = self.live.next_step(index, began);
             let choosing = began.elapsed();
             match next {
                 Next::End => return,

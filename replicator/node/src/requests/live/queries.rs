@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     watched::{Newcomer, Watched},
-    watcher::Results,
+    watcher::{LiveResult, Results},
 };
 use crate::{
     apply::{Dependency, EvaluatedQuery, QueryRequest, TakenChanges},
@@ -163,10 +163,25 @@ impl Queries {
         if watched.evaluated() >= Some(must_see) && !has_old_time {
             return Some(Results { id, first: None, updates });
         }
+        Some(Results { id, first: Some(self.add_newcomer(id, must_see)), updates })
+    }
+
+    /// Treats a watcher as new, so that it needn't wait for the next update, unless the query's latest result holds at
+    /// `index` or later. All entries up to `index` must have invalidated their queries. None if the query was removed.
+    pub(super) fn catch_up(&mut self, results: &mut Results, index: LogIndex) -> Option<()> {
+        let id = results.id;
+        let evaluated = self.watched.get(&id)?.evaluated();
+        let holds = evaluated.is_some_and(|evaluated| evaluated >= index || self.turns.is_current(id));
+        results.first = (!holds).then(|| self.add_newcomer(id, index));
+        Some(())
+    }
+
+    /// Queues a query for a watcher that waits for a result with all entries up to `must_see`.
+    fn add_newcomer(&mut self, id: LiveId, must_see: LogIndex) -> oneshot::Receiver<LiveResult> {
         let (result, first) = oneshot::channel();
-        watched.newcomers.push(Newcomer { must_see, result });
+        self.watched.get_mut(&id).expect("each id has its query").newcomers.push(Newcomer { must_see, result });
         self.turns.await_result(id);
-        Some(Results { id, first: Some(first), updates })
+        first
     }
 
     /// Inserts a query that has no watchers yet. If the memory limit is exceeded, the new query may itself be evicted.

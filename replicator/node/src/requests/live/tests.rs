@@ -44,7 +44,7 @@ impl Node {
     }
 
     fn next(&self, applied: u64, now: Instant) -> Next {
-        self.0.queries().next(LogIndex(applied), now)
+        self.0.next_step(LogIndex(applied), now)
     }
 
     /// Returns the next queries to evaluate, and checks that the results are only for new watchers.
@@ -91,6 +91,36 @@ fn identical_queries_are_evaluated_once_and_told_once() {
     assert_eq!(next(&mut watchers[0]), Some(("8".to_owned(), 4)));
     drop(watchers);
     assert_eq!(node.next(5, later), Next::End);
+}
+
+#[test]
+fn result_at_an_index_is_evaluated_at_once_and_only_after_a_change_of_its_parts() {
+    let (node, now) = node();
+    let (right, members) = ([query("may follow")], StatePart(1));
+    let verdict = |text, index| vec![EvaluatedQuery { parts: vec![members], ..reply(text, index, 0) }];
+    let change = |part, index| {
+        let named = vec![(Dependency::Part(part), LogIndex(index))];
+        node.0.queries().outdate(TakenChanges { is_everything: false, named, last: LogIndex(index) });
+    };
+    let mut watcher = node.watch(query("may follow"), 2);
+    let mut at = |index| watcher.result_at(LogIndex(index)).now_or_never().map(|result| Some(result?.reply.unwrap()));
+    node.publish(&node.introduce(2, now), false, verdict("yes", 2), now);
+
+    assert_eq!(at(3), None, "the changes of entry 3 aren't known yet");
+    change(StatePart(2), 3);
+    assert_eq!(node.next(3, now), Next::Wait(None));
+    assert_eq!(at(3), Some(Some("yes".into())));
+
+    change(members, 4);
+    assert_eq!(node.next(4, now), Next::Wait(Some(now + LIVE_INTERVAL_MIN)));
+    let mut waiting = Box::pin(watcher.result_at(LogIndex(4)));
+    assert!((&mut waiting).now_or_never().is_none());
+    assert_eq!(node.introduce(4, now), right, "without a cooldown");
+    node.publish(&right, false, verdict("no", 4), now);
+    assert_eq!(waiting.now_or_never().unwrap().unwrap().reply.unwrap(), "no");
+
+    node.0.queries().clear();
+    assert!(watcher.result_at(LogIndex(2)).now_or_never().unwrap().is_none(), "a removed query has no result");
 }
 
 #[test]

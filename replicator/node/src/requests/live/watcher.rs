@@ -117,15 +117,36 @@ impl LiveQuery {
                 result.index >= must_see && (Some(result.tag) != known || has_user && !result.is_for_all)
             };
             let result = self.results.next(is_new).await?;
-            self.must_see = result.index;
-            if let Some(query) = self.own.take_if(|_| !result.is_for_all) {
-                let anonymous = mem::replace(&mut self.results, self.live.add(self.caller, query, result.index)?);
-                self.live.leave(anonymous.id);
-            } else if self.known != Some(result.tag) {
+            if self.accept(&result)? && self.known.replace(result.tag) != Some(result.tag) {
+                return Some(result);
+            }
+        }
+    }
+
+    /// Returns a result that holds at the log index `index` or later, even if it equals the last result. That costs an
+    /// evaluation only if an entry has changed something that the query depends on, and skips the query's cooldown.
+    /// None as for [`Self::next`].
+    ///
+    /// Waits for ever if this replica never applies `index`.
+    pub async fn result_at(&mut self, index: LogIndex) -> Option<LiveResult> {
+        loop {
+            self.live.catch_up(&mut self.results, index).await?;
+            let result = self.results.next(|_| true).await?;
+            if self.accept(&result)? {
                 self.known = Some(result.tag);
                 return Some(result);
             }
         }
+    }
+
+    /// Returns true if `result` applies to this watcher's user. Otherwise switches to the user's own query. None if a
+    /// limit prevents that.
+    fn accept(&mut self, result: &LiveResult) -> Option<bool> {
+        self.must_see = result.index;
+        let Some(query) = self.own.take_if(|_| !result.is_for_all) else { return Some(true) };
+        let anonymous = mem::replace(&mut self.results, self.live.add(self.caller, query, result.index)?);
+        self.live.leave(anonymous.id);
+        Some(false)
     }
 }
 
