@@ -41,13 +41,26 @@ const (
 	longestAsked  = time.Minute      // the longest pause that a node or proxy can ask for
 )
 
+// automaticKeyTime is how long an automatic key is sent. The cluster may forget such a key after five minutes.
+const automaticKeyTime = 2 * time.Minute
+
+var errOutdatedKey = errors.New("an automatic key can be repeated for only two minutes, so give such calls a key of your own")
+
+// isOutdated reports whether a key is automatic, and too old to be sent.
+func isOutdated(key string) bool {
+	var made int64
+	_, err := fmt.Sscanf(key, "$auto:%d:", &made)
+	return err == nil && time.Since(time.Unix(made, 0)) > automaticKeyTime
+}
+
 // RefusedError contains the error that a method has returned. The call has changed nothing.
 type RefusedError struct{ Reason json.RawMessage }
 
 func (refused *RefusedError) Error() string { return string(refused.Reason) }
 
 // UnansweredError means that no node has responded in time. The call may have been executed, or may be executed later.
-// Repeat it with the same key to get its result.
+// Repeat it with the same key to get its result. An automatic key can be repeated for two minutes, and a key of your own
+// for a day.
 type UnansweredError struct {
 	Key string
 	Why string
@@ -87,11 +100,18 @@ func (cluster *Cluster) Call(ctx context.Context, method string, arguments, resu
 	if _, err := rand.Read(key); err != nil {
 		return err
 	}
-	return cluster.CallOnce(ctx, hex.EncodeToString(key), method, arguments, result)
+	prefix := "" // With a long deadline, the call gets a key that holds for a day.
+	if cluster.Deadline <= automaticKeyTime/2 {
+		prefix = fmt.Sprintf("$auto:%d:", time.Now().Unix())
+	}
+	return cluster.CallOnce(ctx, prefix+hex.EncodeToString(key), method, arguments, result)
 }
 
 // CallOnce is like Call, with the caller's key. A repeated call returns the first result, and isn't executed again.
 func (cluster *Cluster) CallOnce(ctx context.Context, key, method string, arguments, result any) error {
+	if isOutdated(key) {
+		return fmt.Errorf("the call may have been executed before: %w", errOutdatedKey)
+	}
 	return cluster.ask(ctx, "call/"+method, key, arguments, result)
 }
 
@@ -292,6 +312,9 @@ func (cluster *Cluster) untilAnswered(
 			wait = time.Until(pausedUntil)
 		}
 		if wait <= 0 {
+			if isOutdated(key) { // the computer has slept
+				return nil, &UnansweredError{key, errOutdatedKey.Error()}
+			}
 			newest = open.add(cluster.node())
 			go run(newest)
 			continue

@@ -46,6 +46,8 @@ IDLE_SECONDS = 50  # how long an unused connection is kept: many proxies close i
 PAUSE_SECONDS = 0.05  # between two attempts
 PAUSE_SECONDS_MAX = 10  # maximum delay between attempts to continue a stream
 RETRY_AFTER_SECONDS_MAX = 60  # the longest pause that a node or proxy can ask for
+AUTOMATIC_KEY_SECONDS = 120  # how long an automatic key is sent: the cluster may forget it after five minutes
+OUTDATED_KEY = "an automatic key can be repeated for only two minutes, so give such calls a key of your own"
 NO_ANSWER = (429, 502, 503, 504)  # HTTP statuses after which another node or a later attempt may succeed
 
 
@@ -60,12 +62,25 @@ class RefusedError(Exception):
 class UnansweredError(Exception):
     """No node has responded in time. Repeat the call with the same key to get its result.
 
-    The call may have been executed, or may be executed later.
+    The call may have been executed, or may be executed later. An automatic key can be repeated for two minutes, and a
+    key of your own for a day.
     """
 
     def __init__(self, key: str, why: str) -> None:
         super().__init__(f"no node has answered in time: {why}")
         self.key = key
+
+
+def _automatic_key(deadline: float) -> str:
+    """Creates the key of a call that has none. With a long deadline, the call gets a key that holds for a day."""
+    key = secrets.token_hex(16)
+    return key if deadline > AUTOMATIC_KEY_SECONDS / 2 else f"$auto:{int(time.time())}:{key}"
+
+
+def _is_outdated(key: str) -> bool:
+    """Whether `key` is automatic, and too old to be sent. Unlike the monotonic clock, time() runs on during a sleep."""
+    found = re.match(r"\$auto:(\d+):", key)
+    return found is not None and time.time() - int(found[1]) > AUTOMATIC_KEY_SECONDS
 
 
 class _NoAnswerError(Exception):
@@ -149,7 +164,9 @@ class Cluster:
 
     def call(self, method: str, arguments: Mapping[str, Any], key: str | None = None) -> Any:
         """Executes a method exactly once. Pass the key of an earlier call to get its result."""
-        return self._ask("call", method, arguments, key or secrets.token_hex(16))
+        if key and _is_outdated(key):
+            raise ValueError(f"the call may have been executed before: {OUTDATED_KEY}")
+        return self._ask("call", method, arguments, key or _automatic_key(self.deadline))
 
     def query(self, method: str, arguments: Mapping[str, Any]) -> Any:
         """Executes a read-only method. Its result includes all changes that were acknowledged before."""
@@ -212,6 +229,8 @@ class Cluster:
                         pause = min(pause * 2, PAUSE_SECONDS_MAX)
                 wait = (silent_at if newest else max(silent_at, paused_until)) - now
                 if wait <= 0:
+                    if _is_outdated(key):  # the computer has slept
+                        raise UnansweredError(key, OUTDATED_KEY) from error
                     newest = self._next_attempt(attempts)
                     attempts.append(newest)
                     newest.start(once, outcomes)

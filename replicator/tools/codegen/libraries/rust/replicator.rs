@@ -19,7 +19,7 @@ use std::{
         mpsc,
     },
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -43,6 +43,22 @@ const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause that a node or proxy can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// How long an automatic key is sent. The cluster may forget such a key after five minutes.
+const AUTOMATIC_KEY_TIME: Duration = Duration::from_secs(120);
+const OUTDATED_KEY: &str = "an automatic key can be repeated for only two minutes, so give such calls a key of your own";
+
+/// Creates the key of a call that has none. With a long deadline, the call gets a key that holds for a day.
+fn automatic_key(deadline: Duration) -> String {
+    let (key, now) = (format!("{:032x}", rand::random::<u128>()), UNIX_EPOCH.elapsed().unwrap_or_default());
+    if deadline > AUTOMATIC_KEY_TIME / 2 { key } else { format!("$auto:{}:{key}", now.as_secs()) }
+}
+
+/// Whether `key` is automatic, and too old to be sent. Unlike `Instant`, the system's time runs on during a sleep.
+fn is_outdated(key: &str) -> bool {
+    let made = key.strip_prefix("$auto:").and_then(|rest| rest.split_once(':')?.0.parse().ok());
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    made.is_some_and(|made| now.saturating_sub(Duration::from_secs(made)) > AUTOMATIC_KEY_TIME)
+}
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -50,7 +66,7 @@ pub enum Error<E> {
     /// The method has returned this error. Nothing has changed.
     Refused(E),
     /// No node has answered in time. The call may have been executed, or may still be. Repeat it with the same key to
-    /// get its result.
+    /// get its result. An automatic key can be repeated for two minutes, and a key of your own for a day.
     Unanswered {
         /// The key of the call.
         key: String,
@@ -200,7 +216,7 @@ impl Cluster {
         method: &str,
         arguments: &impl Serialize,
     ) -> Result<T, Error<E>> {
-        let key = self.key.clone().unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
+        let key = self.key.clone().unwrap_or_else(|| automatic_key(self.deadline));
         self.call_once(&key, method, arguments)
     }
 
@@ -212,6 +228,9 @@ impl Cluster {
         method: &str,
         arguments: &impl Serialize,
     ) -> Result<T, Error<E>> {
+        if is_outdated(key) {
+            return Err(Error::Invalid(format!("the call may have been executed before: {OUTDATED_KEY}")));
+        }
         self.ask(&format!("call/{method}"), key, arguments)
     }
 
@@ -234,7 +253,7 @@ impl Cluster {
         let body = serde_json::to_string(arguments).map_err(invalid)?;
         let sending_time = Duration::from_secs_f64(body.len() as f64 / SLOWEST_LINE);
         let end = Instant::now().checked_add(self.deadline.saturating_add(sending_time));
-        let asked = self.race(body.into(), SILENCE + sending_time, end, |endpoint, silence| {
+        let asked = self.race(key, body.into(), SILENCE + sending_time, end, |endpoint, silence| {
             let request = self.agent.post(format!("{endpoint}/v1/{path}")).header("content-type", "application/json");
             // The node then sends a space each second until it has the answer.
             let request = request.header("heartbeats", "1");
@@ -250,6 +269,7 @@ impl Cluster {
     /// have failed or have been silent for `silence`. One silent attempt for each node stays open.
     fn race(
         &self,
+        key: &str,
         body: Arc<str>,
         silence: Duration,
         end: Option<Instant>,
@@ -272,6 +292,9 @@ impl Cluster {
             }
             let wait = silent_at.max(paused_until).saturating_duration_since(now);
             if wait.is_zero() {
+                if is_outdated(key) {
+                    return Err(OUTDATED_KEY.to_owned()); // The computer has slept.
+                }
                 let node = self.at.load(Ordering::Relaxed) % self.endpoints.len();
                 let is_kept = !open.iter().any(|other| other.node == node && other.is_kept);
                 let timeout = if is_kept { silence + left.min(KEPT_SILENCE) } else { silence };

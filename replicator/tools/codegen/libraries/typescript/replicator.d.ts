@@ -16,7 +16,7 @@ export declare class Refused<E = unknown> extends Error {
 
 /**
  * No node has responded in time. The call may have been executed, or may be executed later. Repeat it with the same
- * `key` to get its result.
+ * `key` to get its result. An automatic key can be repeated for two minutes, and a key of your own for a day.
  */
 export declare class Unanswered extends Error {
   constructor(key: string, why: string);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Cluster, Refused } from "../replicator.js";
+import { Cluster, Refused, Unanswered } from "../replicator.js";
 import { answerWith, openResponse, settle } from "./nodes.js";
 
 const cluster = new Cluster("n1,n2");
@@ -38,6 +38,18 @@ test("call is sent again if a proxy completes the response of a node that has di
   const requests = answerWith(t, () => new Response(answers.shift()));
   assert.equal(await cluster.call("pay", {}), 7);
   assert.equal(new Set(requests.map(({ headers }) => headers["idempotency-key"])).size, 1);
+});
+
+test("automatic key is not sent after two minutes, unlike that of a call with a long deadline", async (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout", "Date"] });
+  const requests = answerWith(t, () => new Response("{}", { status: requests.length < 3 ? 503 : 400 }));
+  const [brief, long] = [{}, { deadline: 600_000 }].map((options) => cluster.call("pay", {}, options).catch((error) => error));
+  await settle();
+  t.mock.timers.tick(121_000);
+  const [error] = [await brief, await long];
+  assert.ok(error instanceof Unanswered);
+  await assert.rejects(cluster.call("pay", {}, { key: error.key }), /only two minutes/);
+  assert.deepEqual(requests.map(({ headers }) => headers["idempotency-key"].startsWith("$auto:")), [true, false, false]);
 });
 
 test("silent node is left after 3 seconds, and one with a large request later", async (t) => {
