@@ -1,7 +1,7 @@
 //! Reads and replaces the application's configuration. A change is a log entry, at which every replica *swaps* to a new
 //! instance of the active module.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use replicator_machine::{ActivationRefusal, Command, Outcome, Rules};
@@ -12,6 +12,9 @@ use super::{
     rehearsal::{Change, RehearsalError},
 };
 use crate::error::NodeError;
+
+/// How long a change waits for its feature level, which rises only after a poll in a new, restored or upgraded cluster.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why the configuration wasn't changed.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +80,10 @@ impl Modules {
             }
         }
         // Below this level, a member may run a program that can't decode the entry.
-        let (needed, level) = (Rules::level_of(|rules| rules.changes_app_config), applied.level);
+        let (needed, mut state) = (Rules::level_of(|rules| rules.changes_app_config), self.applier.state.clone());
+        let raised = async { state.wait_for(|state| state.level >= needed).await.is_ok() };
+        let _ = tokio::time::timeout(LEVEL_TIMEOUT, raised).await;
+        let level = state.borrow().level;
         if level < needed {
             return Err(SetAppConfigError::Level { needed, level });
         }

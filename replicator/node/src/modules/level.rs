@@ -5,9 +5,9 @@
 //! report more than the cluster's level, the primary logs an entry that raises it. A new replica whose binary doesn't
 //! support the cluster's level can't join ([`crate::identity`]).
 //!
-//! Below the *floor* ([`replicator_types::LEVEL_FLOOR`]), a node serves no clients, and raises the level without a poll
-//! and despite a hold. A program that doesn't know the floor halts at that entry, and so never applies other rules than
-//! its peers.
+//! Below the *floor* ([`replicator_types::LEVEL_FLOOR`]), a node serves no clients, and raises the level to the floor
+//! whatever the poll gives, and despite a hold. A program that doesn't know the floor halts at that entry, and so never
+//! applies other rules than its peers.
 //!
 //! An operator can *hold* the level, so that a downgrade stays possible. A member persists the hold, and then reports
 //! [`HELD`] instead of its level. So a hold on one member suffices, whichever node and binary is the primary.
@@ -48,8 +48,8 @@ impl Modules {
             if let Ok(running) = self.replica.running()
                 && running.is_primary()
             {
-                let next = if level < floor { Some(floor) } else { self.poll_common_level(&running).await };
-                if let Some(next) = next.filter(|next| *next > level) {
+                let next = self.poll_common_level(&running).await.unwrap_or(floor).max(floor);
+                if next > level {
                     self.raise_level(next).await;
                 }
             }
