@@ -29,7 +29,8 @@ pub(crate) const OPERATOR: &str = "operator:timers";
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Lists the timers whose last run has failed, then the repeated ones, and then the others in the order in which they are due. An ended \
-timer is gone as if the service had cancelled it, so the service can set it again.")]
+timer is gone as if the service had cancelled it, so the service can set it again. A timer whose schedule stands in the code \
+can't be ended.")]
 pub struct TimersArgs {
     /// End these timers, by the ids in the list
     #[arg(long, value_name = "ID,…", value_delimiter = ',', conflicts_with_all = ["method", "limit"])]

@@ -71,7 +71,7 @@ impl Nodes {
     }
 
     /// Makes calls wait as long as their replica is executing or rehearsing a swap. The timeout then starts anew.
-    pub(super) fn waiting_for_swaps(self, format: Format) -> Self {
+    pub(crate) fn waiting_for_swaps(self, format: Format) -> Self {
         Self { waits_for_swaps: Some(format), ..self }
     }
 
