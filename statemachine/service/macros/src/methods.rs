@@ -165,7 +165,9 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
                     "arguments are owned: String and not &str, Vec and not a slice",
                 ));
             }
-            (config, _) if kind == Kind::Init => arguments.push((parse_quote!(config), config.clone())),
+            (config, _) if matches!(kind, Kind::Init | Kind::Configure) => {
+                arguments.push((parse_quote!(config), config.clone()))
+            }
             (kind, Pat::Ident(name)) => {
                 let mut kind = kind.clone();
                 Named(state).visit_type_mut(&mut kind);
