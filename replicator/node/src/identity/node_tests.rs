@@ -121,7 +121,7 @@ fn lone_voter_waits_for_seconds_only_if_another_computer_can_call() {
         assert_eq!([wait_ms(local, ""), wait_ms(local, local)], [400, 400], "{local}");
     }
     for remote in ["10.0.0.1:7201", "0.0.0.0:7201", "n1.example:7201"] {
-        assert_eq!([wait_ms(remote, ""), wait_ms(remote, "127.0.0.1:7201")], [5_000, 5_000], "{remote}");
+        assert_eq!([wait_ms(remote, ""), wait_ms(remote, "127.0.0.1:7201")], [10_000, 10_000], "{remote}");
     }
-    assert_eq!(wait_ms("127.0.0.1:7201", "127.0.0.1:7202"), 5_000, "a tunnel may lead anywhere");
+    assert_eq!(wait_ms("127.0.0.1:7201", "127.0.0.1:7202"), 10_000, "a tunnel may lead anywhere");
 }

@@ -25,8 +25,9 @@ use crate::{
 /// real leader retries its heartbeat in each interval.
 const LONE_HEARTBEATS: u64 = 8;
 /// The minimum of that wait if the caller may be on another computer. A distant caller needs a few round trips to
-/// connect. After a power loss, it first needs seconds to give up its old connection, or to retransmit a SYN.
-const LONE_REMOTE_WAIT: Duration = Duration::from_secs(5);
+/// connect. After a power loss, it first waits for its old connection to time out. This wait covers both up to a
+/// round-trip time of 800 ms (the simulation's claim `copies-far-away`).
+const LONE_REMOTE_WAIT: Duration = Duration::from_secs(10);
 /// How long a starting node waits for all peers to respond before a majority of the voters suffices. Checked only
 /// between rounds of `Hello` RPCs.
 const GRACE: Duration = Duration::from_secs(1);

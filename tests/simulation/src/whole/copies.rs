@@ -36,7 +36,7 @@ const EXIT_ROUND_TRIPS: u32 = 8;
 /// The round trips between a distant copy and its cluster.
 const FAR_ROUND_TRIPS_MS: [u64; 3] = [150, 400, 800];
 /// How long a restarted lone voter waits for a call before it serves clients.
-const LONE_WAIT: Duration = Duration::from_secs(5);
+const LONE_WAIT: Duration = Duration::from_secs(10);
 /// How long the real cluster may need for a write, while a quorum runs.
 const WRITE_MAX: Duration = Duration::from_secs(15);
 /// The downtime of a node that starts only when the claim says so.
@@ -199,10 +199,7 @@ impl<'a> History<'a> {
         self.stage.cluster.crash(at, FOREVER, is_power_failure);
         copy::unplug_original(at);
         let (least_ms, most_ms) = pick([(100, 500), (100, 3_000), (3_000, 3_500), (3_000, 6_000)]);
-        // The simulated host sends no RST after a power loss, so peers call again only after a timeout that grows with
-        // the round trip. A lone voter's wait covers that timeout only for near peers.
-        let timeout_ms = far_round_trip_ms.filter(|_| is_power_failure).map_or(0, |ms| (8 * ms).saturating_sub(1_000));
-        self.stage.cluster.run_for(Duration::from_millis(timeout_ms) + random_ms(least_ms..=most_ms));
+        self.stage.cluster.run_for(random_ms(least_ms..=most_ms));
         self.run_copy(copy, at, true, starts_twice);
         self.set_distance(at, None);
         if self.has_spare_voter() {
