@@ -263,8 +263,9 @@ JSValue engine_heap_changes(JSContext *ctx) {
     uint32_t length = 0;
     for_each_recorded(item) {
         if (item->fingerprint == fingerprint_header(ctx, item->header)) continue;
-        bool is_object = JS_GC_TYPE(item->header) == JS_GC_OBJ_TYPE_JS_OBJECT;
-        JSValue changed = is_object ? js_dup(JS_MKPTR(JS_TAG_OBJECT, item->header)) : js_uint32((uintptr_t)item->header);
+        JSGCObjectHeader *header = item->header;
+        bool is_object = JS_GC_TYPE(header) == JS_GC_OBJ_TYPE_JS_OBJECT;
+        JSValue changed = is_object ? js_dup(JS_MKPTR(JS_TAG_OBJECT, header)) : js_uint32((uintptr_t)header);
         JS_SetPropertyUint32(ctx, list, length++, changed);
     }
     return list;
