@@ -92,7 +92,7 @@ if [ -n "$undecoded" ]; then
 fi
 # The components of the node crate, lowest layer first. Each may import only earlier ones. lib.rs, start.rs and
 # status.rs combine them, and may import all.
-node_components="backup_stores config folder changes error replica stalls addresses clocks repair module_cache quarantine apply
+node_components="backup_stores config folder changes module_log error replica stalls addresses clocks repair module_cache quarantine apply
   requests fetches images modules comparison identity founding full_disk stewardship restart recovery"
 upward=$(git ls-files 'replicator/node/src/*.rs' | grep -v 'tests\.rs$' | xargs awk -v components="$node_components" '
   BEGIN { count = split(components, order); for (i = 1; i <= count; i++) layer[order[i]] = i }

@@ -12,7 +12,20 @@ pub(crate) const GROUPS: [(&str, &[&str]); 5] = [
     ("write an application", &["demo", "dev", "test", "module", "replay", "bench"]),
     (
         "use an application and its data",
-        &["call", "query", "listen", "sql", "export", "import", "timers", "workflows", "fetches", "logout", "erase"],
+        &[
+            "call",
+            "query",
+            "listen",
+            "logs",
+            "sql",
+            "export",
+            "import",
+            "timers",
+            "workflows",
+            "fetches",
+            "logout",
+            "erase",
+        ],
     ),
     ("set up a cluster", &["certificates", "node", "witness", "init"]),
     (

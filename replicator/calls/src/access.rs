@@ -47,7 +47,7 @@ impl AccessLevel {
 }
 
 /// Access level of each gRPC method. Unlisted methods are denied to all callers.
-pub const METHODS: [(&str, AccessLevel); 50] = [
+pub const METHODS: [(&str, AccessLevel); 51] = [
     ("/replicator.v1.ReplicatorService/OpenSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/CloseSession", AccessLevel::Public),
     ("/replicator.v1.ReplicatorService/KeepAlive", AccessLevel::Public),
@@ -91,6 +91,7 @@ pub const METHODS: [(&str, AccessLevel); 50] = [
     ("/replicator.v1.AdminService/ChangeBackupStore", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ForgetBackup", AccessLevel::Operators),
     ("/replicator.v1.AdminService/ListChanges", AccessLevel::Operators),
+    ("/replicator.v1.AdminService/ListModuleLines", AccessLevel::Operators),
     ("/replicator.v1.AdminService/RemoveNode", AccessLevel::Operators),
     ("/replicator.v1.AdminService/AddNode", AccessLevel::Operators),
     ("/replicator.v1.AdminService/PromoteNode", AccessLevel::Operators),

@@ -1,16 +1,16 @@
 //! Maps internal errors to client errors: gRPC code, reason, message and details.
 
 use bytes::Bytes;
-use replicator_machine::{
-    RequestRefusal, RequestResult, Trap, TrapKind,
-    limits::{MEMORY_PAGES_MAX, names_memory_max},
-};
-use replicator_node::{ActivateError, ExecutedRequest, Node, NodeError, RemoveModuleError, StoreModuleError};
+use replicator_machine::{RequestRefusal, RequestResult};
+use replicator_node::{ActivateError, ExecutedRequest, FaultId, Node, NodeError, RemoveModuleError, StoreModuleError};
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
 use replicator_storage::StorageError;
 use tonic::Code;
 
-use super::{millis, refusals};
+use super::{
+    faults::{self, Audience, Call},
+    millis, refusals,
+};
 
 /// Creates an error without details. Unary calls return it as a [`tonic::Status`], and streams as a per-request result.
 pub fn new(code: Code, reason: Reason, message: String) -> pb::Error {
@@ -104,7 +104,7 @@ fn code_and_reason(error: &NodeError) -> (Code, Reason) {
         NodeError::Halted(_) | NodeError::Quarantined(_) => (Code::Unavailable, Reason::NodeHalted),
         NodeError::Overloaded | NodeError::Busy { .. } => (Code::ResourceExhausted, Reason::Overloaded),
         NodeError::DiskFull { .. } => (Code::ResourceExhausted, Reason::DiskFull),
-        NodeError::QueryTrapped(_) => (Code::Aborted, Reason::ModuleTrapped),
+        NodeError::QueryTrapped { .. } => (Code::Aborted, Reason::ModuleTrapped),
         NodeError::CursorExpired(_) => (Code::OutOfRange, Reason::CursorExpired),
         NodeError::LineageMismatch { .. } => (Code::FailedPrecondition, Reason::LineageMismatch),
         NodeError::Refused(refusal) => match refusal {
@@ -129,7 +129,7 @@ fn code_and_reason(error: &NodeError) -> (Code, Reason) {
 /// (`docs/operations/trouble.md`).
 fn message(error: &NodeError) -> String {
     match error {
-        NodeError::QueryTrapped(trap) if trap.kind == TrapKind::OutOfFuel => too_expensive("query"),
+        NodeError::QueryTrapped { trap, id } => faults::message(Audience::Others, Call::Query, trap, *id),
         NodeError::Refused(RequestRefusal::RepliesFull { .. }) => {
             "too many answers wait for other clients, so the request had no effect; try again later".to_owned()
         }
@@ -137,34 +137,19 @@ fn message(error: &NodeError) -> String {
     }
 }
 
-/// Returns the out-of-fuel message. It advises splitting the work rather than reducing it, which could lead authors to
-/// weaken a password hash.
-fn too_expensive(call: &str) -> String {
-    format!(
-        "the {call} needs more computing time than one {call} may use, and had no effect; split the work into several \
-         calls. Hashes are a common cause: use random ids in place of cuid2, and accounts or a login provider in place \
-         of password hashes"
-    )
-}
-
-fn trap_message(trap: &Trap) -> String {
-    match trap.kind {
-        TrapKind::OutOfFuel => too_expensive("request"),
-        TrapKind::OutOfMemory if names_memory_max(&trap.message) => {
-            format!(
-                "the application's memory is full at its maximum of {MEMORY_PAGES_MAX} pages, so the request had no effect"
-            )
-        }
-        TrapKind::OutOfMemory => {
-            "the application's memory is full, so the request had no effect; its operator can give it more".to_owned()
-        }
-        _ => format!("the module trapped, and left no effect: {trap}"),
-    }
+/// Converts a query's error for `audience`.
+pub fn of_query(node: &Node, audience: Audience, error: NodeError) -> pb::Error {
+    let NodeError::QueryTrapped { trap, id } = &error else { return error_with_details(node, error) };
+    pb::Error { message: faults::message(audience, Call::Query, trap, *id), ..error_without_details(&error) }
 }
 
 /// Converts a request's outcome for the client. A trap becomes an error, unless it is a refusal (a deliberate trap that
 /// rejects the request). A refusal's payload is returned as a normal response.
-pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Result<pb::ExecuteResponse, pb::Error> {
+pub fn response(
+    node: &Node,
+    audience: Audience,
+    executed: Result<ExecutedRequest, NodeError>,
+) -> Result<pb::ExecuteResponse, pb::Error> {
     let executed = executed.map_err(|error| error_with_details(node, error))?;
     let (log_index, state_digest) = (executed.position.index.0, executed.digest.0);
     let response = match executed.result {
@@ -174,7 +159,8 @@ pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Re
             // A retry gets the same error, because the session stores the trap as the request's outcome.
             None => {
                 refusals::count_trap(trap.kind);
-                let error = new(Code::Aborted, Reason::ModuleTrapped, trap_message(&trap));
+                let message = faults::message(audience, Call::Request, &trap, FaultId::of_entry(executed.position));
+                let error = new(Code::Aborted, Reason::ModuleTrapped, message);
                 return Err(pb::Error { log_index, state_digest, ..error });
             }
         },
@@ -190,6 +176,8 @@ pub fn response(node: &Node, executed: Result<ExecutedRequest, NodeError>) -> Re
 
 #[cfg(test)]
 mod tests {
+    use replicator_machine::{Trap, TrapKind};
+
     use super::*;
 
     #[test]
@@ -204,10 +192,12 @@ mod tests {
     #[test]
     fn customers_read_no_advice_for_operators() {
         let trap = |kind| Trap { kind, message: "the limit memory_pages allows 8 pages".to_owned() };
+        let id = FaultId::of_query(None, b"");
         let messages = [
-            trap_message(&trap(TrapKind::OutOfFuel)),
-            trap_message(&trap(TrapKind::OutOfMemory)),
-            message(&NodeError::QueryTrapped(trap(TrapKind::OutOfFuel))),
+            faults::message(Audience::Others, Call::Request, &trap(TrapKind::OutOfFuel), id),
+            faults::message(Audience::Others, Call::Request, &trap(TrapKind::OutOfMemory), id),
+            message(&NodeError::QueryTrapped { trap: trap(TrapKind::OutOfFuel), id }),
+            message(&NodeError::QueryTrapped { trap: trap(TrapKind::OutOfMemory), id }),
             message(&NodeError::Refused(RequestRefusal::RepliesFull { max: 1 })),
         ];
         for message in messages {

@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod errors;
+pub mod faults;
 pub mod live;
 pub mod memory;
 pub mod query;

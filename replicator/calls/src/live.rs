@@ -12,7 +12,7 @@ use replicator_proto::replicator::v1::{self as pb, watch_response};
 use replicator_types::User;
 use tonic::Status;
 
-use super::{errors, query::query_response, session_if_any, subscribe::cut_off};
+use super::{errors, faults::Audience, query::query_response, session_if_any, subscribe::cut_off};
 
 /// Maximum number of queries in one stream.
 pub const QUERIES_MAX: usize = 1_000;
@@ -62,6 +62,7 @@ pub async fn results(
 pub async fn watch(
     node: Arc<Node>,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     request: pb::WatchRequest,
     deadline: Instant,
@@ -81,14 +82,19 @@ pub async fn watch(
     let heartbeats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     let results = tokio_stream::StreamExt::timeout_repeating(results, heartbeats);
     Ok(results.map(move |result| match result {
-        Ok(Ok((query_index, result))) => Ok(response(&node, numbers[query_index], result)),
+        Ok(Ok((query_index, result))) => Ok(response(&node, audience, numbers[query_index], result)),
         Ok(Err(error)) => Err(errors::error_with_details(&node, error).into()),
         Err(_) => Ok(pb::WatchResponse::default()),
     }))
 }
 
-fn response(node: &Node, number: u64, LiveResult { reply, index, tag, .. }: LiveResult) -> pb::WatchResponse {
-    let result = match query_response(node, reply.map(|reply| (reply, index))) {
+fn response(
+    node: &Node,
+    audience: Audience,
+    number: u64,
+    LiveResult { reply, index, tag, .. }: LiveResult,
+) -> pb::WatchResponse {
+    let result = match query_response(node, audience, reply.map(|reply| (reply, index))) {
         Ok(response) => watch_response::Result::Response(response),
         Err(error) => watch_response::Result::Error(error),
     };

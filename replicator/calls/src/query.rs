@@ -12,6 +12,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     DEADLINE, errors,
+    faults::Audience,
     memory::{CallMemory, Outbox},
     session_if_any,
     stream::{IN_FLIGHT_MAX, RESULTS_MAX, backlog_bytes, messages},
@@ -38,8 +39,8 @@ fn parse(
 }
 
 /// Converts a query's result into the response or error for the client.
-pub fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryResponse, pb::Error> {
-    let (response, index) = answered.map_err(|error| errors::error_with_details(node, error))?;
+pub fn query_response(node: &Node, audience: Audience, answered: QueryAnswer) -> Result<pb::QueryResponse, pb::Error> {
+    let (response, index) = answered.map_err(|error| errors::of_query(node, audience, error))?;
     let other = node.environment.faults.as_ref().and_then(|faults| faults.replace_response(&response));
     let response = other.map_or(response, Into::into);
     let lineage = node.requests.lineage().map_or(0, |lineage| lineage.0);
@@ -50,6 +51,7 @@ pub fn query_response(node: &Node, answered: QueryAnswer) -> Result<pb::QueryRes
 pub async fn query(
     node: &Node,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     query: pb::QueryRequest,
     deadline: Instant,
@@ -60,14 +62,14 @@ pub async fn query(
     let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
     read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
     if must_see == ReadConsistency::Acknowledged {
-        return query_response(node, node.reads.query_one(caller, read, deadline).await);
+        return query_response(node, audience, node.reads.query_one(caller, read, deadline).await);
     }
     node.requests
         .wait_for_consistency(must_see, deadline)
         .await
         .map_err(|error| errors::error_with_details(node, error))?;
     let mut answers = node.reads.query(caller, &[read], deadline).await;
-    query_response(node, answers.pop().expect("one read has one answer"))
+    query_response(node, audience, answers.pop().expect("one read has one answer"))
 }
 
 /// Maximum number of queries submitted to the state machine as one group.
@@ -100,11 +102,15 @@ async fn wait_for_group(node: Arc<Node>, must_see: ReadConsistency, queries: Gro
     }
 }
 
-async fn answer(node: Arc<Node>, caller: CallerId, queries: Group) -> Vec<pb::QueryResult> {
+async fn answer(node: Arc<Node>, audience: Audience, caller: CallerId, queries: Group) -> Vec<pb::QueryResult> {
     let (numbers, reads): (Vec<u64>, Vec<QueryRequest>) = queries.into_iter().unzip();
     let answers = node.reads.query(caller, &reads, Instant::now() + DEADLINE).await;
     assert_eq!(answers.len(), numbers.len(), "each query must get one result, or its stream never ends");
-    numbers.into_iter().zip(answers).map(|(number, answered)| result(number, query_response(&node, answered))).collect()
+    numbers
+        .into_iter()
+        .zip(answers)
+        .map(|(number, answered)| result(number, query_response(&node, audience, answered)))
+        .collect()
 }
 
 fn result(number: u64, answered: Result<pb::QueryResponse, pb::Error>) -> pb::QueryResult {
@@ -177,6 +183,7 @@ fn next_group(waiting: &mut VecDeque<(u64, QueryRequest)>, running: usize, bytes
 pub fn query_all(
     node: Arc<Node>,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     memory: CallMemory,
     mut requests: Streaming<pb::QueryStreamRequest>,
@@ -193,7 +200,7 @@ pub fn query_all(
         while open || queries > 0 {
             while let Some(group) = next_group(&mut waiting, running, bytes) {
                 running += group.len();
-                in_flight.push(answer(node.clone(), caller, group));
+                in_flight.push(answer(node.clone(), audience, caller, group));
             }
             let (queued, limit) = (waiting.len(), 2 * IN_FLIGHT_MAX);
             assert!(running + queued <= queries, "{running} queries run and {queued} wait, of only {queries}");

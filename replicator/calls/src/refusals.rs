@@ -48,7 +48,7 @@ pub fn counts() -> BTreeMap<&'static str, u64> {
 /// Counts `error` under `reason`, or under a more specific label if there is one.
 pub fn count(error: &NodeError, reason: ErrorReason) {
     match error {
-        NodeError::QueryTrapped(trap) => count_trap(trap.kind),
+        NodeError::QueryTrapped { trap, .. } => count_trap(trap.kind),
         NodeError::Refused(RequestRefusal::RepliesFull { .. }) => add(REPLIES_FULL),
         NodeError::Busy { .. } => add(APPLICATION_BUSY),
         _ => add(reason.name()),

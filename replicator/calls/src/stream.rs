@@ -13,6 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::{
     DEADLINE, errors,
+    faults::Audience,
     memory::{CallMemory, Outbox},
     session,
 };
@@ -89,6 +90,7 @@ pub fn messages<T>(results: Vec<T>, bytes: impl Fn(&T) -> usize) -> impl Iterato
 pub fn execute_all(
     node: Arc<Node>,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     memory: CallMemory,
     mut requests: Streaming<pb::ExecuteStreamRequest>,
@@ -107,7 +109,7 @@ pub fn execute_all(
             tokio::select! {
                 biased;
                 finished = pipeline.next_results(), if !pipeline.is_empty() => {
-                    results.extend(finished.into_iter().map(|(tag, executed)| result(tag, errors::response(&node, executed))));
+                    results.extend(finished.into_iter().map(|(tag, executed)| result(tag, errors::response(&node, audience, executed))));
                 }
                 // The client has disconnected. Requests that were proposed may still be executed.
                 () = outgoing.closed() => return,
@@ -122,7 +124,7 @@ pub fn execute_all(
                     }
                     deadline = deadline.max(node.requests.deadline(DEADLINE));
                     let failed: Vec<PipelineResult<Tag>> = pipeline.begin(good, deadline).await;
-                    results.extend(failed.into_iter().map(|(tag, error)| result(tag, errors::response(&node, error))));
+                    results.extend(failed.into_iter().map(|(tag, error)| result(tag, errors::response(&node, audience, error))));
                 }
                 message = requests.message(), if open && queue.is_empty() => match message {
                     Ok(Some(message)) => {

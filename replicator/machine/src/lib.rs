@@ -49,7 +49,7 @@ pub use replicator_module::{
     description,
     limits::{self, Limits},
     load::{self, LoadError, ModuleInfo},
-    outcome::{AppliedEntry, LimitsRefusal, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult},
+    outcome::{AppliedEntry, CallLog, LimitsRefusal, Outcome, Push, QueryOutcome, RequestRefusal, RequestResult},
     parts::StatePart,
     rules::Rules,
     trap::{Trap, TrapKind},

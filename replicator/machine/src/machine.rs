@@ -147,8 +147,8 @@ impl Machine {
         self.check_may_advance(position)?;
         let applied = match (&entry.command, &mut self.state) {
             (Command::Genesis(genesis), None) => {
-                self.state = Some(State::begin(genesis, entry, self.modules.as_ref())?);
-                Outcome::Genesis.into()
+                let state = self.state.insert(State::begin(genesis, entry, self.modules.as_ref())?);
+                state.with_initial_lines(Outcome::Genesis)
             }
             (_, None) => RequestRefusal::NoGenesis.into(),
             (Command::Activate { module, expected }, Some(state)) => {
@@ -159,13 +159,11 @@ impl Machine {
                     incoming => incoming,
                 };
                 let activated = state.activate(position, entry, incoming);
-                record_halt(&mut self.halted, activated)?.into()
+                state.with_initial_lines(record_halt(&mut self.halted, activated)?)
             }
             (_, Some(state)) => {
                 let applied = state.apply(position, entry, &mut self.digest);
-                let mut applied = record_halt(&mut self.halted, applied)?;
-                applied.logs.append(&mut state.application.trap_places);
-                applied
+                record_halt(&mut self.halted, applied)?
             }
         };
         // A request executed by this entry is already folded into the digest, because its outcome contains the

@@ -17,10 +17,37 @@ pub struct AppliedEntry {
     /// The module's messages to subscribers, in ordinal order. Empty for a duplicate request, so that no push is
     /// delivered twice.
     pub pushes: Vec<Push>,
-    /// Log lines of the module, for the node's own log. They are neither replicated nor retained.
-    pub logs: Vec<String>,
+    /// The entry's module calls that have logged a line or failed, in order. They are no part of the replicated state.
+    pub logs: Vec<CallLog>,
     /// Ids of the fetches (outgoing HTTP requests) that the entry started.
     pub fetches: Vec<FetchId>,
+}
+
+impl AppliedEntry {
+    /// Returns the log lines of all module calls, in order.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        self.logs.iter().flat_map(|call| &call.lines).cloned().collect()
+    }
+}
+
+/// What one module call has to report to operators.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CallLog {
+    pub lines: Vec<String>,
+    /// The trap that has ended the call, unless it is a refusal.
+    pub fault: Option<Trap>,
+    /// A prefix of the module's description of the timer that the call has run. Empty for other calls.
+    pub timer: Vec<u8>,
+}
+
+impl CallLog {
+    /// Returns the log of a call, or `None` if it has nothing to report. `trap` is why the call was rolled back.
+    #[inline]
+    pub fn of(lines: Vec<String>, trap: Option<&Trap>) -> Option<Self> {
+        let fault = trap.filter(|trap| trap.answer().is_none());
+        (!lines.is_empty() || fault.is_some()).then(|| Self { lines, fault: fault.cloned(), timer: Vec::new() })
+    }
 }
 
 impl From<Outcome> for AppliedEntry {
@@ -144,6 +171,13 @@ pub enum RequestResult {
 }
 
 impl RequestResult {
+    pub const fn trap(&self) -> Option<&Trap> {
+        match self {
+            Self::Reply(_) => None,
+            Self::Trap(trap) => Some(trap),
+        }
+    }
+
     /// Returns the size of the reply or of the trap's message, in bytes.
     pub const fn bytes(&self) -> usize {
         match self {

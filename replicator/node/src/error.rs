@@ -7,6 +7,8 @@ use replicator_machine::{CursorExpired, RequestRefusal, Trap};
 use replicator_storage::StorageError;
 use replicator_types::Lineage;
 
+use crate::module_log::FaultId;
+
 /// Bounds of the retry delay in [`NodeError::Busy`].
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(250);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
@@ -57,9 +59,10 @@ pub enum NodeError {
     /// The request was committed, but the state machine rejected it.
     #[error(transparent)]
     Refused(#[from] RequestRefusal),
-    /// The module trapped while executing a query.
-    #[error("the module trapped: {0}")]
-    QueryTrapped(Trap),
+    /// The module trapped while executing a query. The trap's text may quote any data of the application, so the
+    /// error's message omits it.
+    #[error("the module trapped: {}, fault {id}", trap.kind)]
+    QueryTrapped { trap: Trap, id: FaultId },
     /// The pushed events after the subscriber's cursor are no longer retained.
     #[error(transparent)]
     CursorExpired(#[from] CursorExpired),

@@ -21,6 +21,7 @@ mod full_disk;
 mod identity;
 mod images;
 mod module_cache;
+mod module_log;
 mod modules;
 mod quarantine;
 mod recovery;
@@ -63,6 +64,7 @@ pub use self::{
         ImageHistory, ImageTransfer, LogReading, NodeImages, OutgoingImage, ReadLogError, TakeImageError, TakenImage,
     },
     module_cache::MODULE_BYTES_MAX,
+    module_log::{FaultId, KeptLines, LineLevel, LineSource, ModuleLine, ModuleLog, NameMethod},
     modules::{
         ActivateError, ActivationResult, EraseError, ListedModule, Modules, RemoveModuleError, SetAppConfigError,
         SetLimitsError, StoreModuleError,
@@ -130,6 +132,18 @@ impl Node {
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
         &self.identity.config
+    }
+
+    /// Returns the module's latest log lines and faults on this node.
+    #[must_use]
+    pub const fn module_log(&self) -> &Arc<ModuleLog> {
+        &self.applier.module_log
+    }
+
+    /// Returns a random number that distinguishes this process from the node's earlier and later processes.
+    #[must_use]
+    pub fn start_id(&self) -> u64 {
+        self.identity.start
     }
 
     /// Reports that an essential component has stopped. [`Self::failed`] then returns, and its caller ends the process.

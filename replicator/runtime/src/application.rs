@@ -81,8 +81,8 @@ pub struct Application {
     /// Number of traps in calls for log entries. Excludes refusals, which a module signals by trapping on purpose.
     pub traps: u64,
     pub last_trap: Option<Trap>,
-    /// Log lines that say where the current entry's calls ran out of fuel. Diagnostic only, and never part of a result.
-    pub trap_places: Vec<String>,
+    /// The log lines of the last call that trapped. Diagnostic only, and never part of a result.
+    pub undone_lines: Vec<String>,
     /// Wrapping total of the fuel used by calls for log entries. Excludes traps whose fuel count isn't exact, and
     /// successful calls that were rolled back for an oversized reply.
     pub fuel: u64,
@@ -113,7 +113,7 @@ impl Application {
             views,
             traps: 0,
             last_trap,
-            trap_places: Vec::new(),
+            undone_lines: Vec::new(),
             fuel: 0,
             last_call_fuel: 0,
             rules: Rules::FIRST,
@@ -245,7 +245,7 @@ impl Application {
             self.traps += 1;
             self.last_trap = Some(trap.clone());
         }
-        self.trap_places.extend(self.live.locate_trap(&trap));
+        self.undone_lines = self.live.lines_before(&trap);
         self.roll_back()?;
         Ok((trap.message.len() <= reply_bytes_max).then_some(Err(trap)))
     }
@@ -371,6 +371,11 @@ impl Application {
 
     pub fn compiled_module(&self) -> Arc<CompiledModule> {
         self.live.compiled_module()
+    }
+
+    /// Returns the lines that the module has logged during its initialization. Empty after its first call.
+    pub fn initial_lines(&self) -> Vec<String> {
+        self.live.buffered_lines()
     }
 
     pub fn failing_timers(&self) -> u64 {

@@ -30,6 +30,7 @@ use crate::{
 mod describing;
 mod fuel_checks;
 mod instance;
+mod lines;
 mod pipe;
 mod setup;
 
@@ -107,6 +108,8 @@ pub(crate) struct Guest {
     allocated: Option<usize>,
     /// Address of the module's `u64` counter of repeatedly failing timers, if it exports one.
     failing_timers: Option<usize>,
+    /// Address of the `{u32 address; u32 len}` of the module's buffer of log lines, if it exports one.
+    lines: Option<usize>,
     /// Address of the input buffer. Invariant after initialization: `input + input_buffer_bytes() <= memory().len()`.
     pub(crate) input: usize,
     /// Whether the module's input contains a user field.
@@ -191,6 +194,7 @@ impl Guest {
             panic_buf: instance.optional("rsm_panic_buf")?,
             allocated: instance.address("rsm_allocated"),
             failing_timers: instance.address("rsm_failing_timers"),
+            lines: instance.address("rsm_lines"),
             instance,
             input: 0,
             wants_users: prepared.info.wants_users(),
@@ -492,7 +496,7 @@ impl Guest {
     /// For an out-of-fuel `trap`, returns a log line with the location in the module, if known. This may run guest
     /// code, so the caller must roll back afterwards.
     #[cold]
-    pub(crate) fn locate_trap(&mut self, trap: &Trap) -> Option<String> {
+    fn locate_trap(&mut self, trap: &Trap) -> Option<String> {
         if trap.kind != TrapKind::OutOfFuel {
             return None;
         }

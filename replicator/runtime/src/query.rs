@@ -55,7 +55,7 @@ fn outcome(called: Result<CallResult, Failure>, guest: &mut Guest) -> Result<Que
     let (result, output) = match called {
         Ok(called) => (RequestResult::Reply(called.output.reply.clone()), called.output),
         Err(Failure::Trap(trap)) => {
-            let logs = guest.locate_trap(&trap).into_iter().collect();
+            let logs = guest.lines_before(&trap);
             (RequestResult::Trap(trap), Output { logs, ..Output::default() })
         }
         Err(Failure::Halt(halt)) => return Err(halt),

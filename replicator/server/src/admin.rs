@@ -4,6 +4,7 @@ mod change_list;
 mod limits;
 mod log;
 mod members;
+mod module_lines;
 mod operator_change;
 
 use std::{
@@ -30,8 +31,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::operator_change::{OperatorChange, call, call_about, request_as};
 use super::{
-    Fetches, ResponseStream, admission, deadline, errors, grpc_timeout, http::Sessions, metrics::MetricsHistory,
-    micros, millis, modules, query, status,
+    Audience, Fetches, ResponseStream, admission, deadline, errors, grpc_timeout, http::Sessions,
+    metrics::MetricsHistory, micros, millis, modules, query, status,
 };
 
 /// Maximum timeout of `QueryAs` and `ExecuteAs`. Higher than for clients' calls, because reports and imports take
@@ -455,7 +456,7 @@ impl AdminService for AdminApi {
         let caller = CallerId::new(user.as_str(), ());
         let query = pb::QueryRequest { request, ..pb::QueryRequest::default() };
         let pb::QueryResponse { response, log_index, node_id, .. } =
-            query::query(&self.node, Some(user), caller, query, deadline).await?;
+            query::query(&self.node, Some(user), Audience::Operator, caller, query, deadline).await?;
         Ok(Response::new(pb::QueryAsResponse { response, log_index, node_id }))
     }
 
@@ -533,6 +534,13 @@ impl AdminService for AdminApi {
         _: Request<pb::ListChangesRequest>,
     ) -> Result<Response<pb::ListChangesResponse>, Status> {
         change_list::list(&self.node).await.map(Response::new).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn list_module_lines(
+        &self,
+        request: Request<pb::ListModuleLinesRequest>,
+    ) -> Result<Response<pb::ListModuleLinesResponse>, Status> {
+        Ok(Response::new(module_lines::list(&self.node, request.get_ref())))
     }
 
     async fn remove_node(

@@ -16,7 +16,7 @@ use replicator_types::{SessionId, User};
 use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
 
 use super::{
-    ResponseStream,
+    Audience, ResponseStream,
     anonymous::{self, AnonymousSessions},
     deadline, deadline_in, errors,
     http::{Application, caller_id},
@@ -41,6 +41,7 @@ pub(super) struct ClientApi {
 pub(super) struct CallContext {
     deadline: Instant,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     /// The caller's IP network, for the quota of anonymous sessions. `None` unless the caller is anonymous.
     network: Option<IpAddr>,
@@ -79,7 +80,13 @@ impl ClientApi {
     ) -> CallContext {
         let network = self.network_if_anonymous(&caller, origin, headers);
         let id = caller_id(&self.users, &caller, origin, headers);
-        CallContext { deadline: deadline_in(headers), user: caller.user, caller: id, network }
+        CallContext {
+            deadline: deadline_in(headers),
+            audience: caller.audience(),
+            user: caller.user,
+            caller: id,
+            network,
+        }
     }
 
     /// Builds the context of a call that came through tonic's router, from the request's extensions.
@@ -102,7 +109,7 @@ impl ClientApi {
             request.acked_below = request.sequence;
         }
         let executed = self.node.requests.execute(request, call.deadline).await;
-        Ok(errors::response(&self.node, executed)?)
+        Ok(errors::response(&self.node, call.audience, executed)?)
     }
 
     /// Implements `Query`, for both tonic's router and the fast path.
@@ -111,7 +118,7 @@ impl ClientApi {
         call: CallContext,
         request: pb::QueryRequest,
     ) -> Result<pb::QueryResponse, Status> {
-        Ok(query::query(&self.node, call.user, call.caller, request, call.deadline).await?)
+        Ok(query::query(&self.node, call.user, call.audience, call.caller, request, call.deadline).await?)
     }
 
     /// Renews an anonymous `session`, or counts it against this node's quota if it is new here: it may have been opened
@@ -218,9 +225,18 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<Streaming<pb::ExecuteStreamRequest>>,
     ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
-        let (count, CallContext { user, caller, .. }) = (counting(&request), self.context_of_request(&request));
+        let (count, CallContext { user, audience, caller, .. }) =
+            (counting(&request), self.context_of_request(&request));
         let (node, memory) = (self.node.clone(), memory_of(request.extensions()));
-        Ok(Response::new(Box::pin(stream::execute_all(node, user, caller, memory, request.into_inner(), count))))
+        Ok(Response::new(Box::pin(stream::execute_all(
+            node,
+            user,
+            audience,
+            caller,
+            memory,
+            request.into_inner(),
+            count,
+        ))))
     }
 
     async fn query(&self, request: Request<pb::QueryRequest>) -> Result<Response<pb::QueryResponse>, Status> {
@@ -233,11 +249,13 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<Streaming<pb::QueryStreamRequest>>,
     ) -> Result<Response<Self::QueryStreamStream>, Status> {
-        let (count, CallContext { user, caller, .. }) = (counting(&request), self.context_of_request(&request));
+        let (count, CallContext { user, audience, caller, .. }) =
+            (counting(&request), self.context_of_request(&request));
         let memory = memory_of(request.extensions());
         Ok(Response::new(Box::pin(query::query_all(
             self.node.clone(),
             user,
+            audience,
             caller,
             memory,
             request.into_inner(),
@@ -260,8 +278,8 @@ impl ReplicatorService for ClientApi {
     type WatchStream = ResponseStream<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let CallContext { deadline, user, caller, .. } = self.context_of_request(&request);
-        let results = live::watch(self.node.clone(), user, caller, request.into_inner(), deadline).await;
+        let CallContext { deadline, user, audience, caller, .. } = self.context_of_request(&request);
+        let results = live::watch(self.node.clone(), user, audience, caller, request.into_inner(), deadline).await;
         self.respond(results.map(|results| Box::pin(results) as _))
     }
 

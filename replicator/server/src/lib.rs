@@ -21,8 +21,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use replicator_calls::{
-    CLIENT_MESSAGE_BYTES_MAX, access, deadline, deadline_in, errors, grpc_timeout, live, memory, micros, millis, query,
-    refusals, session, stream, subscribe,
+    CLIENT_MESSAGE_BYTES_MAX, access, deadline, deadline_in, errors, faults::Audience, grpc_timeout, live, memory,
+    micros, millis, query, refusals, session, stream, subscribe,
 };
 use replicator_environment::{ConnectionSlots, Incoming};
 use replicator_node::{

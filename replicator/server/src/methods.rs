@@ -1,10 +1,15 @@
-//! Extracts the method name from a request, so that the node can estimate costs and report load per method.
+//! Extracts the method name from a request, so that the node can estimate costs, report load per method, and label
+//! the module's log lines.
 
 use std::sync::Arc;
 
 use replicator_node::{MethodLabels, Node};
+use replicator_web::route_wire;
 
 use crate::http::Application;
+
+/// Maximum length of a name that [`name_method`] returns.
+const NAME_BYTES_MAX: usize = 100;
 
 /// Gives the node a classifier for the methods of each newly active module.
 pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
@@ -27,21 +32,36 @@ fn labels_of(mut names: Vec<String>) -> MethodLabels {
     MethodLabels { names, find: Box::new(move |request| find_method(&sorted, request)) }
 }
 
-/// Returns the index of `request`'s method in the sorted `names`. A request is JSON or MessagePack: the method's name,
-/// or an object with that name as a key (docs/reference/guest-abi.md). Only string-valued fields, such as `$once`, may
-/// precede that key, so the arguments are never parsed.
+/// Returns the index of `request`'s method in the sorted `names`.
 fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
     if names.is_empty() {
         return None;
     }
+    find_key(request, |key| names.binary_search_by(|name| name.as_bytes().cmp(key)).ok())
+}
+
+/// Returns the name of the method that `request` calls. It doesn't consult the module's interface, which a node reads
+/// only after the swap, so that all replicas agree on the name.
+pub(super) fn name_method(request: &[u8]) -> Option<String> {
+    let webhook = route_wire::decode_request(request).and_then(|(head, _)| head.webhook);
+    let name =
+        webhook.or_else(|| find_key(request, |key| (key != b"$once").then(|| String::from_utf8_lossy(key).into())));
+    let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
+    name.filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_name_char))
+}
+
+/// Returns the first result of `find` for the keys of `request`. A request is JSON or MessagePack: the method's name,
+/// or an object with that name as a key (docs/reference/guest-abi.md). Only string-valued fields, such as `$once`, may
+/// precede that key, so the arguments are never parsed.
+fn find_key<T>(request: &[u8], find: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     let (is_packed, mut rest) = match request.split_first()? {
         (0x80..=0x8f, members) => (true, members), // A short map of MessagePack.
         (first, _) => (!first.is_ascii(), after(b'{', request).unwrap_or(request)),
     };
     loop {
         let (key, after_key) = if is_packed { split_packed_string(rest) } else { split_string(rest) }?;
-        if let Ok(index) = names.binary_search_by(|name| name.as_bytes().cmp(key)) {
-            return Some(index);
+        if let Some(found) = find(key) {
+            return Some(found);
         }
         rest = match is_packed {
             true => split_packed_string(after_key)?.1,
@@ -99,6 +119,18 @@ mod tests {
             (b"", None),
         ] {
             assert_eq!(find(request).map(|index| names[index].as_str()), expected, "{}", request.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn method_is_named_without_an_interface() {
+        for (request, expected) in [
+            (&br#"{"$once":"7","book":{"seat":"#[..], Some("book")),
+            (b"\x81\xa4free\x80", Some("free")),
+            (br#""no name""#, None),
+            (b"bytes", None),
+        ] {
+            assert_eq!(name_method(request).as_deref(), expected, "{}", request.escape_ascii());
         }
     }
 }

@@ -27,7 +27,7 @@ pub async fn start(config: NodeConfig, environment: Environment) -> Result<Arc<N
     drop(started);
     // Wait for the temporary server to stop, because the node's peer server binds the same address.
     let _ = tokio::time::timeout(CLOSE_MAX, serving).await;
-    node.inspect(log_long_executions)
+    node.inspect(log_long_executions).inspect(|node| node.module_log().name_methods_with(crate::methods::name_method))
 }
 
 /// If startup finds a corrupt log, serves the intact entries to peers until `started` completes.

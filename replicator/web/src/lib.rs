@@ -12,6 +12,8 @@ pub mod page;
 mod site;
 pub mod users;
 
+pub use replicator_routes::wire as route_wire;
+
 use replicator_calls::{
-    CLIENT_MESSAGE_BYTES_MAX, DEADLINE, DEADLINE_MAX, access, errors, live, memory, query, subscribe,
+    CLIENT_MESSAGE_BYTES_MAX, DEADLINE, DEADLINE_MAX, access, errors, faults::Audience, live, memory, query, subscribe,
 };

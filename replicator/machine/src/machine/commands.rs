@@ -1,11 +1,14 @@
 //! Executes the commands of log entries.
 
-use std::sync::{Arc, Weak};
+use std::{
+    mem,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 use replicator_module::{
     activation::ActivationRefusal,
-    outcome::{AppliedEntry, Outcome, RequestRefusal, RequestResult},
+    outcome::{AppliedEntry, CallLog, Outcome, RequestRefusal, RequestResult},
     trap::Trap,
 };
 use replicator_runtime::{
@@ -189,6 +192,15 @@ impl State {
         Ok(outcome)
     }
 
+    /// Completes `outcome` with the log lines of the module's initialization, if the entry has started a module.
+    pub(super) fn with_initial_lines(&self, outcome: Outcome) -> AppliedEntry {
+        let mut applied = AppliedEntry::from(outcome);
+        if let Outcome::Genesis | Outcome::Activated { .. } = applied.outcome {
+            applied.logs.extend(CallLog::of(self.application.initial_lines(), None));
+        }
+        applied
+    }
+
     fn upgrade(&mut self, from: &str, to: &str) -> Outcome {
         if self.metadata.history.upgrade(from, to) {
             // This binary has the old engine: with any other engine, it couldn't have loaded the current state.
@@ -243,9 +255,11 @@ impl State {
         }
         let fetch_bytes_max = metadata.kept_reply_bytes_max().saturating_sub(self.fetches.bytes());
         let called = self.application.call_within(&context, user, request, reply_bytes_max, fetch_bytes_max)?;
-        let (result, pushes, logs, fetches) = match called {
+        let (result, pushes, lines, fetches) = match called {
             Some(Ok(output)) => (RequestResult::Reply(output.reply), output.pushes, output.logs, output.fetches),
-            Some(Err(trap)) => (RequestResult::Trap(trap), Vec::new(), Vec::new(), Vec::new()),
+            Some(Err(trap)) => {
+                (RequestResult::Trap(trap), Vec::new(), mem::take(&mut self.application.undone_lines), Vec::new())
+            }
             // The reply or trap message was too large to store, and the call has been rolled back.
             None => return Ok(RequestRefusal::RepliesFull { max: metadata.kept_reply_bytes_max() }.into()),
         };
@@ -253,6 +267,7 @@ impl State {
         let digest = digest.fold_executed(position, position, &result, &pushes);
         session.store(hash, result.clone(), position, digest);
         *total = others + session.stored();
+        let logs = CallLog::of(lines, result.trap()).into_iter().collect();
         let outcome = Outcome::Executed { result, position, digest };
         let mut applied = AppliedEntry { outcome, pushes, logs, fetches: Vec::new() };
         for (ordinal, fetch) in fetches.into_iter().enumerate() {
@@ -374,8 +389,8 @@ impl State {
         self.call_module(context, &Bytes::new(), applied).map(drop)
     }
 
-    /// Makes a module call other than a client request. Returns the reply or the trap, and adds the pushes, log lines
-    /// and fetches of a successful call to `applied`.
+    /// Makes a module call other than a client request. Returns the reply or the trap. Adds the call's log to
+    /// `applied`, and also the pushes and fetches of a successful call.
     pub(super) fn call_module(
         &mut self,
         context: Context,
@@ -383,10 +398,14 @@ impl State {
         applied: &mut AppliedEntry,
     ) -> Result<Result<Bytes, Trap>, Halt> {
         let fetch_bytes_max = self.metadata.kept_reply_bytes_max().saturating_sub(self.fetches.bytes());
-        Ok(self.application.call(&context, payload, fetch_bytes_max)?.map(|output| {
+        let called = self.application.call(&context, payload, fetch_bytes_max)?;
+        if let Err(trap) = &called {
+            applied.logs.extend(CallLog::of(mem::take(&mut self.application.undone_lines), Some(trap)));
+        }
+        Ok(called.map(|output| {
             self.output_bytes += output.counted_bytes();
             applied.pushes.extend(output.pushes);
-            applied.logs.extend(output.logs);
+            applied.logs.extend(CallLog::of(output.logs, None));
             for fetch in output.fetches {
                 applied.fetches.push(self.fetches.begin(&context, applied.fetches.len(), fetch));
             }

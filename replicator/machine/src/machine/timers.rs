@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use replicator_module::{
-    outcome::{AppliedEntry, Outcome, RequestRefusal},
+    outcome::{AppliedEntry, CallLog, Outcome, RequestRefusal},
     trap::Trap,
 };
 use replicator_runtime::{CallKind, Context, Halt};
@@ -21,6 +21,9 @@ const ROLLBACK_FUEL_DIVISOR: u64 = 1_000;
 /// A failed timer whose trap has an inexact fuel count is charged `apply_fuel / INEXACT_FUEL_DIVISOR`, because replicas
 /// must agree on the charge.
 const INEXACT_FUEL_DIVISOR: u64 = 100;
+
+/// Length of [`CallLog::timer`], which is enough for the name of the timer's method.
+const NAMING_BYTES_MAX: usize = 128;
 
 /// How long a [`CostlyTimer`] stays in status reports: one day.
 const COSTLY_FOR_US: u64 = 86_400_000_000;
@@ -55,8 +58,10 @@ impl State {
         let mut fuel = 0;
         for number in 1..=TIMERS_MAX {
             let context = Context { kind: CallKind::Timer, sequence: Sequence(number), ..context };
-            let fuel_before = self.application.fuel;
-            match self.call_module(context, &Bytes::new(), applied)? {
+            let (fuel_before, first_log) = (self.application.fuel, applied.logs.len());
+            let called = self.call_module(context, &Bytes::new(), applied)?;
+            name_timer(&mut applied.logs[first_log..], called.as_deref().unwrap_or_default());
+            match called {
                 Ok(timer) if timer.is_empty() => break, // no timer is due
                 Ok(description) if self.application.last_call_fuel > fuel_max / 2 => {
                     let (percent, time_us) = (100 * self.application.last_call_fuel / fuel_max, context.time_us);
@@ -65,9 +70,8 @@ impl State {
                 }
                 Ok(_) => {}
                 Err(trap) => {
-                    if !self.report_failed_timer(context, &trap, applied)? {
-                        break;
-                    }
+                    let Some(description) = self.report_failed_timer(context, &trap, applied)? else { break };
+                    name_timer(&mut applied.logs[first_log..], &description);
                     let is_exact = trap.kind.has_exact_fuel();
                     fuel += fuel_max / if is_exact { ROLLBACK_FUEL_DIVISOR } else { INEXACT_FUEL_DIVISOR };
                 }
@@ -80,12 +84,17 @@ impl State {
         Ok(())
     }
 
-    /// Passes the trap message of a rolled-back timer to the module. Returns false if that call traps too. The timer
-    /// then stays due, and the next tick retries it.
-    fn report_failed_timer(&mut self, context: Context, trap: &Trap, applied: &mut AppliedEntry) -> Result<bool, Halt> {
+    /// Passes the trap message of a rolled-back timer to the module. Returns the timer's description, or `None` if
+    /// that call traps too. The timer then stays due, and the next tick retries it.
+    fn report_failed_timer(
+        &mut self,
+        context: Context,
+        trap: &Trap,
+        applied: &mut AppliedEntry,
+    ) -> Result<Option<Bytes>, Halt> {
         let fits = trap.message.floor_char_boundary(self.metadata.genesis.limits.request_bytes as usize);
         let reason = Bytes::copy_from_slice(&trap.message.as_bytes()[..fits]);
-        Ok(self.call_module(Context { kind: CallKind::TimerFailed, ..context }, &reason, applied)?.is_ok())
+        Ok(self.call_module(Context { kind: CallKind::TimerFailed, ..context }, &reason, applied)?.ok())
     }
 
     /// Completes a pending fetch, and passes `answer` to the module. Then runs the due timers, because a response
@@ -115,5 +124,12 @@ impl State {
             self.run_timers(context, &mut applied)?;
         }
         Ok(applied)
+    }
+}
+
+/// Attributes `logs` to the timer with this `description`.
+fn name_timer(logs: &mut [CallLog], description: &[u8]) {
+    for log in logs {
+        log.timer = description[..description.len().min(NAMING_BYTES_MAX)].to_vec();
     }
 }

@@ -158,7 +158,7 @@ fn module_log_lines_are_returned() {
     let mut node = Node::new();
     let mut client = node.open();
     let applied = node.send(&mut client, b"Lhello \xff");
-    assert_eq!(applied.logs, ["hello \u{fffd}"]);
+    assert_eq!(applied.lines(), ["hello \u{fffd}"]);
     assert_eq!(reply_of(applied.outcome), "");
 }
 

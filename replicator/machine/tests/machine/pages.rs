@@ -262,8 +262,8 @@ fn call_that_runs_out_of_fuel_within_a_bulk_write_has_no_effect() {
     for operation in [10, 11] {
         let write = Write { operation, address: START + 16_384, length: 40_000, ..fill };
         let applied = node.send(&mut client, &write.encode());
-        assert_eq!(applied.logs, ["out of fuel in write"]);
-        let Outcome::Executed { result, .. } = applied.outcome else { panic!("it wasn't executed") };
+        assert_eq!(applied.lines(), ["out of fuel in write"]);
+        let Outcome::Executed { result, .. } = applied.outcome.clone() else { panic!("it wasn't executed") };
         let results = [result, node.query(&write.encode()), result_of(outcome_of(detach(&mut node, write)))];
         let messages = results.map(|result| match result {
             RequestResult::Trap(trap) => trap.message,
@@ -271,7 +271,7 @@ fn call_that_runs_out_of_fuel_within_a_bulk_write_has_no_effect() {
         });
         assert_eq!(messages, ["out of fuel"; 3]);
         let queried = outcome_of(detach(&mut node, write));
-        assert!(matches!(queried, QueryOutcome::Answered { logs, .. } if logs == applied.logs));
+        assert!(matches!(queried, QueryOutcome::Answered { logs, .. } if logs == applied.lines()));
         assert_eq!(node.query(&READ.encode()), expected);
         assert_eq!(result_of(outcome_of(detach(&mut node, READ))), expected);
         assert_eq!(RequestResult::Reply(node.reply(&mut client, &READ.encode())), expected);

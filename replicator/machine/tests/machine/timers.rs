@@ -46,7 +46,7 @@ fn failing_timer_is_undone_without_the_others() {
     node.send(&mut client, &timers);
     let traps = node.machine.traps();
     let applied = node.apply(Command::Tick);
-    assert_eq!((ran(&applied), applied.logs), ("a".repeat(999), vec!["division by zero".to_owned()]));
+    assert_eq!((ran(&applied), applied.lines()), ("a".repeat(999), vec!["division by zero".to_owned()]));
     assert_eq!(node.machine.traps(), traps + 1);
     assert_eq!(ran(&node.apply(Command::Tick)), "");
 }
@@ -57,7 +57,7 @@ fn timer_that_refuses_is_no_fault() {
     let mut client = node.open();
     node.send(&mut client, b"arb");
     let applied = node.apply(Command::Tick);
-    assert_eq!((ran(&applied).as_str(), applied.logs), ("ab", vec!["refused: no".to_owned()]));
+    assert_eq!((ran(&applied).as_str(), applied.lines()), ("ab", vec!["refused: no".to_owned()]));
     assert_eq!(node.machine.traps(), 0);
 }
 
@@ -70,12 +70,12 @@ fn timers_beyond_the_fuel_of_a_request_wait_for_the_next_tick() {
         assert_eq!(ran(&node.apply(Command::Tick)), expected);
     }
     node.send(&mut client, b"eeeeeeeeee");
-    let refused = [(); 5].map(|()| node.apply(Command::Tick).logs.len());
+    let refused = [(); 5].map(|()| node.apply(Command::Tick).lines().len());
     assert!(refused[0] < 7 && refused.iter().sum::<usize>() == 10, "refusals count their fuel: {refused:?}");
     node.send(&mut client, &[b'r'; 300]);
-    assert_eq!(node.apply(Command::Tick).logs.len(), 300, "cheap refusals delay no other timer");
+    assert_eq!(node.apply(Command::Tick).lines().len(), 300, "cheap refusals delay no other timer");
     node.send(&mut client, &[b'd'; 150]);
-    let failed = [(); 3].map(|()| node.apply(Command::Tick).logs.len());
+    let failed = [(); 3].map(|()| node.apply(Command::Tick).lines().len());
     assert!(failed[0] < 101 && failed.iter().sum::<usize>() == 150, "{failed:?}");
 }
 
@@ -103,7 +103,7 @@ fn fetch_is_answered_once_and_makes_timers_due() {
 
     let applied = node.answer(fetch, b"xdy");
     assert_eq!(applied.outcome, Outcome::FetchAnswered { was_pending: true });
-    assert_eq!((ran(&applied).as_str(), applied.logs.len()), ("\u{6}xy", 1), "the timer that fails is undone alone");
+    assert_eq!((ran(&applied).as_str(), applied.lines().len()), ("\u{6}xy", 1), "the timer that fails is undone alone");
     assert_eq!(&applied.pushes[0].to, TOKEN);
     assert!(node.machine.pending_fetches().is_empty());
     let repeated = node.answer(fetch, b"x");

@@ -11,8 +11,8 @@ use std::{
 };
 
 use replicator_environment::{Panicked, catch_panic};
-use replicator_machine::{BriefQueries, Halt, QueryOutcome, RequestRefusal, RequestResult};
-use replicator_scheduler::GROUP_TIME;
+use replicator_machine::{BriefQueries, Halt, QueryOutcome, RequestRefusal};
+use replicator_scheduler::{CallerId, GROUP_TIME};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -47,11 +47,10 @@ enum Attempt {
 
 impl Attempt {
     fn output_bytes(&self) -> usize {
-        let Self::Answered(Ok(QueryOutcome::Answered { result: RequestResult::Reply(reply), pushes, logs, .. })) = self
-        else {
+        let Self::Answered(Ok(QueryOutcome::Answered { result, pushes, logs, .. })) = self else {
             return 0;
         };
-        reply.len() + pushes.iter().map(|push| push.payload.len()).chain(logs.iter().map(String::len)).sum::<usize>()
+        result.bytes() + pushes.iter().map(|push| push.payload.len()).chain(logs.iter().map(String::len)).sum::<usize>()
     }
 }
 
@@ -153,21 +152,23 @@ impl ApplyLoop {
     fn reply_to(&mut self, group: QueryGroup, attempts: impl Iterator<Item = (Attempt, Duration)>) -> Reply {
         let (mut answers, index) = (Vec::with_capacity(group.reads.len()), self.applied_index());
         let (mut total, mut is_outdated) = (Duration::ZERO, false);
-        for (QueryRequest { user, request, .. }, (attempt, took)) in group.reads.into_iter().zip(attempts) {
+        let (Turn::Awaited(caller) | Turn::Granted(caller)) = group.turn;
+        let is_live = caller == CallerId::SHARED;
+        for (read, (attempt, took)) in group.reads.into_iter().zip(attempts) {
             total += took;
             self.times.queried.add(took);
-            let execution = || LongExecution { is_query: true, request: Some(request), user, index, took };
-            self.long_executions.report(took, execution);
             match attempt {
                 _ if is_outdated => {}
                 Attempt::Answered(outcome) => {
-                    answers.push(Some(EvaluatedQuery { took, ..self.deliver(outcome, index) }))
+                    answers.push(Some(EvaluatedQuery { took, ..self.deliver(&read, outcome, index, is_live) }))
                 }
                 Attempt::Long => answers.push(None),
                 Attempt::Outdated => is_outdated = true,
             }
+            let execution =
+                || LongExecution { is_query: true, request: Some(read.request), user: read.user, index, took };
+            self.long_executions.report(took, execution);
         }
-        let (Turn::Awaited(caller) | Turn::Granted(caller)) = group.turn;
         self.queries.charge(caller, total);
         Reply::Queries(group.reply, answers)
     }

@@ -112,8 +112,14 @@ impl ApplyLoop {
         } else if !is_replayed {
             self.report_execution(position.index, &entry.command, took);
         }
-        for line in applied.logs.iter().filter(|_| !is_replayed) {
-            tracing::info!(target: "module", index = position.index.0, "{line}");
+        if !applied.logs.is_empty() {
+            let request = match &entry.command {
+                Command::UserRequest { user, request, .. } => Some((Some(user), &request[..])),
+                Command::Request { request, .. } => Some((None, &request[..])),
+                _ => None,
+            };
+            let time_us = self.machine.time().map_or(entry.time_us, |time| time.now_us);
+            self.module_log.record_entry(position, time_us, request, &applied.logs, is_replayed);
         }
         if let Command::Request { .. } | Command::UserRequest { .. } = entry.command {
             tracing::debug!(id = %entry.seed, index = position.index.0, "applied a request");

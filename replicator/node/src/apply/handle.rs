@@ -16,7 +16,7 @@ use super::{
     AppliedState, ApplyError, ApplyLoop, CommittedLog, ExecutionTimes, Helpers, LongExecutions, ReplyQueue,
     ReportedEntries, SlowState, StateChanges, SubscriptionHub, WORK_MAX, Waiters, query_queue::QueryQueue,
 };
-use crate::{error::NodeError, module_cache::ModuleCache, quarantine::Quarantine};
+use crate::{error::NodeError, module_cache::ModuleCache, module_log::ModuleLog, quarantine::Quarantine};
 
 /// Number of client requests that may await their outcomes, excluding the reserve for light callers.
 /// `WAITING_BYTES_MAX` limits their total size. Session commands have a separate pool of the same size.
@@ -70,6 +70,7 @@ pub(crate) struct ApplyHandle {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) reported: ReportedEntries,
     pub(crate) long_executions: LongExecutions,
+    pub(crate) module_log: Arc<ModuleLog>,
 }
 
 impl ApplyHandle {
@@ -88,6 +89,7 @@ impl ApplyHandle {
         let (published_slow_state, slow_state) = watch::channel(SlowState::default());
         let waiters = Arc::new(Waiters::new(WAITERS_MAX, WAITING_BYTES_MAX));
         let (reported, long_executions) = (ReportedEntries::default(), LongExecutions::default());
+        let module_log = Arc::new(ModuleLog::new(environment.clock.clone()));
         let helpers = Helpers::for_all_cores();
         let applying = ApplyLoop {
             machine: Machine::new(module_cache.clone()),
@@ -109,6 +111,7 @@ impl ApplyHandle {
             entry_began: Instant::now(),
             times: ExecutionTimes { query_cores: helpers.threads_max, ..ExecutionTimes::default() },
             long_executions: long_executions.clone(),
+            module_log: module_log.clone(),
             queries: asked,
             turns: MachineTurns::default(),
             planner: BatchPlanner::new(helpers.threads_max),
@@ -129,6 +132,7 @@ impl ApplyHandle {
             quarantine,
             reported,
             long_executions,
+            module_log,
         })
     }
 

@@ -50,7 +50,7 @@ pub use self::{
     subscriptions::{PushTarget, Subscription, SubscriptionEvent},
     swap::Swap,
 };
-use crate::{module_cache::ModuleCache, quarantine::Quarantine};
+use crate::{module_cache::ModuleCache, module_log::ModuleLog, quarantine::Quarantine};
 
 /// Capacity, in queries, of the channel that forwards queries' pushes to the other nodes.
 pub(crate) const QUERIES_WAITING_MAX: usize = 1_024;
@@ -85,6 +85,7 @@ struct ApplyLoop {
     entry_began: Instant,
     times: ExecutionTimes,
     long_executions: LongExecutions,
+    module_log: Arc<ModuleLog>,
     queries: QueryReceiver,
     turns: MachineTurns,
     planner: BatchPlanner,

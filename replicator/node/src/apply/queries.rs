@@ -9,14 +9,14 @@ use std::{sync::Weak, time::Duration};
 use bytes::Bytes;
 use replicator_environment::{Panicked, catch_panic};
 use replicator_machine::{
-    DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind,
+    CallLog, DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind,
 };
 use replicator_scheduler::CallerId;
 use replicator_types::{LogIndex, SessionId, User};
 use tokio::sync::oneshot;
 
 use super::{ApplyHandle, ApplyLoop, Turn, batches::QueryGroup};
-use crate::error::NodeError;
+use crate::{error::NodeError, module_log::FaultId};
 
 /// A read-only call of the module.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -27,6 +27,13 @@ pub struct QueryRequest {
     pub user: Option<User>,
     /// The payload that is passed to the module.
     pub request: Bytes,
+}
+
+impl QueryRequest {
+    /// Returns the error for this query's `trap`.
+    pub(crate) fn trapped(&self, trap: Trap) -> NodeError {
+        NodeError::QueryTrapped { trap, id: FaultId::of_query(self.user.as_ref(), &self.request) }
+    }
 }
 
 /// The time that queries observe, in microseconds since the Unix epoch.
@@ -61,8 +68,9 @@ impl EvaluatedQuery {
     }
 }
 
-/// Identifies the state that a detached query reads.
+/// A detached query's request, and the state that it reads.
 pub(crate) struct QueryOrigin {
+    query: QueryRequest,
     index: LogIndex,
     /// Dangles once the state machine is dropped. Its state may have been wrong, so the query's outcome is then
     /// discarded.
@@ -145,7 +153,8 @@ impl ApplyLoop {
             LongQueryWork::Finish(origin, outcome, took, reply) => {
                 // Don't add `took` to `self.times`, which measures the apply loop's load: the query ran on another
                 // thread.
-                let _ = reply.send(EvaluatedQuery { took, ..self.deliver(outcome, origin.index) });
+                let _ =
+                    reply.send(EvaluatedQuery { took, ..self.deliver(&origin.query, outcome, origin.index, false) });
             }
         }
         Ok(())
@@ -156,12 +165,13 @@ impl ApplyLoop {
         if self.is_session_expired(query) {
             return Ok(Err(RequestRefusal::SessionExpired.into()));
         }
-        let origin = QueryOrigin { index: self.applied_index(), machine: self.machine.lifetime() };
+        let origin =
+            QueryOrigin { query: query.clone(), index: self.applied_index(), machine: self.machine.lifetime() };
         match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request, earliest_us)) {
             Ok(detached) => Ok(Ok((detached?, origin))),
             Err(panicked) => {
                 self.machine.drop_query_instance();
-                Ok(Err(panic_error(&panicked)))
+                Ok(Err(self.report_panic(query, &panicked)))
             }
         }
     }
@@ -176,18 +186,24 @@ impl ApplyLoop {
     }
 
     /// Emits a query's log lines and pushes (messages to subscribers), and returns its result. `index` is the log index
-    /// that the query read. The caller must fill in `took`.
-    pub(super) fn deliver(&mut self, outcome: Result<QueryOutcome, Panicked>, index: LogIndex) -> EvaluatedQuery {
+    /// that the query read, and `is_live` marks a live query. The caller must fill in `took`.
+    pub(super) fn deliver(
+        &mut self,
+        query: &QueryRequest,
+        outcome: Result<QueryOutcome, Panicked>,
+        index: LogIndex,
+        is_live: bool,
+    ) -> EvaluatedQuery {
         let took = Duration::ZERO;
         let (result, is_for_all, is_timeless, mut pushes, logs) = match outcome {
             Ok(QueryOutcome::Answered { result, is_for_all, is_timeless, pushes, logs }) => {
                 (result, is_for_all, is_timeless, pushes, logs)
             }
             Ok(QueryOutcome::Refused(refusal)) => return EvaluatedQuery::failed(refusal.into(), took),
-            Err(panicked) => return EvaluatedQuery::failed(panic_error(&panicked), took),
+            Err(panicked) => return EvaluatedQuery::failed(self.report_panic(query, &panicked), took),
         };
-        for line in logs {
-            tracing::info!(target: "module", index = index.0, "query: {line}");
+        if let Some(call) = CallLog::of(logs, result.trap()) {
+            self.module_log.record_query(index, (query.user.as_ref(), &query.request), &call, is_live);
         }
         let parts = StatePart::take_from(&mut pushes);
         // Drop pushes that exceed the memory budget for clients.
@@ -202,12 +218,17 @@ impl ApplyLoop {
             RequestResult::Reply(reply) => {
                 self.client_memory.count(reply).map(|reply| (reply, index)).map_err(Into::into)
             }
-            RequestResult::Trap(trap) => Err(NodeError::QueryTrapped(trap)),
+            RequestResult::Trap(trap) => Err(query.trapped(trap)),
         };
         EvaluatedQuery { result, is_for_all, is_timeless, parts, took }
     }
-}
 
-fn panic_error(panicked: &Panicked) -> NodeError {
-    NodeError::QueryTrapped(Trap { kind: TrapKind::Unreachable, message: panicked.to_string() })
+    /// Records a panic of the host as a fault of `query`, and returns the error for the caller.
+    #[cold]
+    fn report_panic(&self, query: &QueryRequest, panicked: &Panicked) -> NodeError {
+        let trap = Trap::with_message(TrapKind::Unreachable, panicked.to_string());
+        let call = CallLog { lines: Vec::new(), fault: Some(trap.clone()), timer: Vec::new() };
+        self.module_log.record_query(self.applied_index(), (query.user.as_ref(), &query.request), &call, false);
+        query.trapped(trap)
+    }
 }

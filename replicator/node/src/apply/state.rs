@@ -195,10 +195,9 @@ impl ApplyLoop {
         if *state.modules != *machine.modules() {
             state.modules = machine.modules().into();
         }
-        let traps = stats.traps.saturating_sub(self.old_traps);
-        if traps > state.traps {
-            let last = machine.last_trap().map(tracing::field::display);
-            tracing::warn!(traps, last, "the module trapped; its effects were rolled back");
+        self.module_log.set_applied(machine.applied().unwrap_or_default().index);
+        if state.last_erasure != machine.last_erasure() {
+            self.module_log.erase_before(machine.last_erasure().index);
         }
         // Replacing the state machine resets `state`, so this holds even if the replacement is behind its predecessor.
         let (published, applied) = (state.index(), machine.applied().map(|at| at.index));
@@ -220,7 +219,7 @@ impl ApplyLoop {
         }
         state.costly_timer = stats.costly_timer;
         state.memory_bytes = stats.memory_bytes;
-        state.traps = traps;
+        state.traps = stats.traps.saturating_sub(self.old_traps);
         state.fuel = machine.fuel();
         state.longest_copy = machine.longest_copy();
         state.module = stats.module_description;

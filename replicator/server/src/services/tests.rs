@@ -212,7 +212,9 @@ async fn visitor_behind_a_plain_proxy_gets_at_most_the_application() {
     for (access, caller, is_operator) in [(&closed, Caller::Anybody, true), (&with_tls, stranger(), false)] {
         let reached = Reached { secret: Some(SECRET), ..Reached::by(&node, access, origin(caller, "127.0.0.1:5")) };
         let answering = reached.answering_methods("application/grpc").await;
-        assert_eq!(answering.iter().any(|method| method.ends_with("/ReadLog")), is_operator, "{answering:?}");
+        for name in ["/ReadLog", "/ListModuleLines"] {
+            assert_eq!(answering.iter().any(|method| method.ends_with(name)), is_operator, "{answering:?}");
+        }
     }
 }
 

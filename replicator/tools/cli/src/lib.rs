@@ -22,6 +22,7 @@ mod listen;
 mod log;
 mod log_writer;
 mod logout;
+pub mod logs;
 mod member;
 mod metrics;
 pub mod module;
@@ -77,6 +78,8 @@ pub enum Command {
     Query(call::query::QueryArgs),
     /// Print the events of topics as they arrive
     Listen(listen::ListenArgs),
+    /// Print the module's log lines and faults, from all nodes
+    Logs(logs::LogsArgs),
     /// Run SQL on the module's tables: of a running cluster, of a backup, or as of a time
     Sql(sql::SqlArgs),
     /// Write the module's data as JSON lines, CSV or a SQLite file: of a running cluster, of a backup, or as of a time
@@ -246,6 +249,7 @@ impl Command {
                 Self::Call(args) => call::run(args).await,
                 Self::Query(args) => call::query::run(args).await,
                 Self::Listen(args) => listen::run(args).await,
+                Self::Logs(args) => logs::run(args).await,
                 Self::Sql(args) => sql::run(args).await,
                 Self::Export(args) => export::run(args).await,
                 Self::Import(args) => import::run(args).await,

@@ -17,7 +17,7 @@ enum Operands {
 }
 
 /// The allowed commands, as `(command, allowed flags, kind of positional arguments)`.
-const COMMANDS: [(&str, &str, Operands); 31] = [
+const COMMANDS: [(&str, &str, Operands); 32] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
     ("call", "--user", Operands::Request),
@@ -25,6 +25,7 @@ const COMMANDS: [(&str, &str, Operands); 31] = [
     ("sql --tables", "", Operands::Plain),
     ("sql", "--write --yes --limit", Operands::Request),
     ("listen", "--after", Operands::Plain),
+    ("logs", "--follow --limit --level --method --user --fault", Operands::Plain),
     ("member list", "", Operands::Plain),
     ("member add", "--timeout", Operands::Plain),
     ("member promote", "", Operands::Plain),

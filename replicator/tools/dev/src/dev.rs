@@ -35,7 +35,7 @@ use crate::{
     node_settings,
 };
 
-/// Interval at which the source files and the nodes' logs are checked.
+/// Interval at which the source files and the module's log lines are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Log settings that show the module's own log lines and all warnings.
 const LOG: &str = "log = \"warn,module=info\"\n";
@@ -49,7 +49,7 @@ const PROGRAM_MISSING: &str = "can't run `replicator` again; if its file was rep
 #[derive(Debug, Args)]
 #[command(
     after_help = "Whenever you save a file, the module is built and checked. The new version is compared with the running one over the latest requests, and takes over
-its state. If it would lose data, you are asked first. If the build, the check or the takeover fails, the running version continues. The module's log messages and traps are printed.
+its state. If it would lose data, you are asked first. If the build, the check or the takeover fails, the running version continues. The module's log lines and faults are printed.
 
 Examples:
   replicator dev app.ts                           # needs neither Rust nor Node.js
@@ -153,7 +153,7 @@ impl DevArgs {
         let mut watched = WatchedFiles::default();
         watched.add(source.folder());
         self.settings.app_config.iter().for_each(|file| watched.add(file));
-        let mut log = ModuleLog::follow(cluster);
+        let mut log = ModuleLog::from_now();
         let mut has_started = false;
         // The version that this process has activated.
         let mut running: Option<Bytes> = None;
@@ -183,7 +183,7 @@ impl DevArgs {
             }
             while !watched.have_changed() {
                 if has_started {
-                    log.print_new_lines(cluster)?;
+                    log.print_new_lines(cluster).await?;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

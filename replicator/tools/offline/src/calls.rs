@@ -105,7 +105,7 @@ impl CallFilter {
             [call.account.as_deref(), call.user.as_ref().map(User::as_str)]
                 .into_iter()
                 .flatten()
-                .any(|name| name == wanted || subject(name).eq_ignore_ascii_case(wanted))
+                .any(|name| is_named(name, wanted))
         };
         let is_method = |wanted: &String| {
             ServiceCall::read(call.shown_request()).is_some_and(|call| call.method == wanted.replace('-', "_"))
@@ -116,6 +116,12 @@ impl CallFilter {
             && self.user.as_ref().is_none_or(is_user)
             && self.method.as_ref().is_none_or(is_method)
     }
+}
+
+/// True if `wanted` is the full name or the short name of `user`, such as `ann` for `certificate:shop#ann`.
+#[must_use]
+pub fn is_named(user: &str, wanted: &str) -> bool {
+    user == wanted || subject(user).eq_ignore_ascii_case(wanted)
 }
 
 /// Returns a user's short name: `ann` for `certificate:shop#ann`, and for `account:ann#2` (the second account with that

@@ -43,7 +43,7 @@ mod workflows;
 pub use account_reset::AccountReset;
 pub use accounts::ACCOUNT_QUERY;
 pub use answer::client_response;
-pub use calls::{CallFilter, CallKind, LoggedCall, list_calls};
+pub use calls::{CallFilter, CallKind, LoggedCall, is_named, list_calls};
 pub use downloaded_history::DownloadedHistory;
 pub use error::OfflineError;
 pub use fixture::{Fixture, FixtureError, FixtureHead, FixtureTail, FixtureWriter, Verified};

@@ -102,7 +102,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Fetches {
     /// Spawns the task that sends pending fetches whenever `node` is the primary.
     pub fn start(node: &Node) -> Arc<Self> {
-        let sender = Sender::new(node.config().fetch_hosts.clone(), node.environment.clone());
+        let sender =
+            Sender::new(node.config().fetch_hosts.clone(), node.environment.clone(), node.module_log().clone());
         let (requests, queue) = (node.requests.clone(), node.fetches.clone());
         let fetches = Arc::new(Self { sender, environment: node.environment.clone(), requests, queue });
         tokio::spawn(fetches.clone().run());

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use hyper::{Response, StatusCode};
 use replicator_environment::Environment;
-use replicator_node::config::FetchHost;
+use replicator_node::{ModuleLog, config::FetchHost};
 use replicator_storage::LatencyHistogram;
 use replicator_types::FetchId;
 use tokio::{
@@ -75,6 +75,7 @@ type Attempted = Result<Response<Bytes>, WebError>;
 pub(super) struct Sender {
     pub(super) hosts: Hosts,
     environment: Environment,
+    module_log: Arc<ModuleLog>,
     queues: Queues,
     /// The status of the fetches that are being retried or are blocked.
     progress: Mutex<HashMap<FetchId, FetchProgress>>,
@@ -88,11 +89,12 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(hosts: Vec<FetchHost>, environment: Environment) -> Self {
+    pub(super) fn new(hosts: Vec<FetchHost>, environment: Environment, module_log: Arc<ModuleLog>) -> Self {
         Self {
             metrics: Mutex::new(vec![FetchHostMetrics::default(); hosts.len()]),
             hosts: Hosts::new(hosts, &environment.network),
             environment,
+            module_log,
             queues: Queues::new(),
             progress: Mutex::default(),
             unlisted_at: Mutex::default(),
@@ -143,7 +145,7 @@ impl Sender {
             Ok(found) => found,
             Err(error) => {
                 if is_report_due(&mut lock(&self.unlisted_at), Instant::now()) {
-                    tracing::warn!("a request of the module can't be sent: {error}");
+                    self.warn(&format!("a request of the module can't be sent: {error}"));
                 }
                 return (encode_error(&error.why, may_have_arrived), None);
             }
@@ -222,6 +224,12 @@ impl Sender {
         attempts.pause(asked, u32::from_le_bytes(self.environment.random()))
     }
 
+    /// Reports a problem to the node's operator and to the module's author.
+    fn warn(&self, warning: &str) {
+        tracing::warn!("{warning}");
+        self.module_log.warn(warning);
+    }
+
     /// Updates the metrics of host entry `index`, and logs when its hosts start or stop failing.
     fn record_attempt(&self, index: usize, host: &str, took: Duration, attempted: &Attempted) {
         let failure = match attempted {
@@ -238,7 +246,7 @@ impl Sender {
         if failure.is_some() != metrics.is_failing && is_report_due(&mut metrics.reported_at, Instant::now()) {
             metrics.is_failing = failure.is_some();
             match failure {
-                Some(why) => tracing::warn!("a request of the module to {host} has failed: {why}"),
+                Some(why) => self.warn(&format!("a request of the module to {host} has failed: {why}")),
                 None => tracing::info!("{host} answers requests of the module again"),
             }
         }

@@ -13,7 +13,11 @@ fn sender(hosts: &str) -> Sender {
     struct File {
         fetch_host: Vec<FetchHost>,
     }
-    Sender::new(toml::from_str::<File>(hosts).unwrap().fetch_host, Environment::real())
+    Sender::new(toml::from_str::<File>(hosts).unwrap().fetch_host, Environment::real(), module_log())
+}
+
+fn module_log() -> Arc<ModuleLog> {
+    Arc::new(ModuleLog::new(Environment::real().clock))
 }
 
 fn allow(host: &str, port: u16) -> String {
@@ -125,7 +129,7 @@ async fn failure_without_a_connection_says_that_nothing_has_arrived() {
 
 #[test]
 fn waiting_request_needs_little_memory() {
-    let sender = Sender::new(Vec::new(), Environment::real());
+    let sender = Sender::new(Vec::new(), Environment::real(), module_log());
     let request = FetchRequest::parse(&Bytes::from_static(b":url: https://sms.example\n\n")).unwrap();
     let withdrawal = Notify::new();
     let sending = sender.send(ID, &request, false, &|_| ready(true).boxed(), &withdrawal, 100);

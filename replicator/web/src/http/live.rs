@@ -14,7 +14,7 @@ use super::{
     arguments::text_of,
     events::{HEARTBEAT, Text, answer, cursor_after, data, json_of},
 };
-use crate::{DEADLINE, errors, live, query::query_response};
+use crate::{Audience, DEADLINE, errors, live, query::query_response};
 
 /// A live query in a `/v1/watch` request.
 #[derive(Debug, Deserialize)]
@@ -35,6 +35,7 @@ pub(crate) fn is_live(headers: &HeaderMap) -> bool {
 pub(super) async fn events(
     node: &Arc<Node>,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     request: Bytes,
     headers: &HeaderMap,
@@ -46,9 +47,11 @@ pub(super) async fn events(
         let results =
             tokio_stream::StreamExt::timeout_repeating(results, tokio::time::interval(live::HEARTBEAT_INTERVAL));
         results.map(move |result| match result {
-            Ok(Ok((_, result))) => {
-                Ok(format!("id: {}\n{}\n", cursor_after(&node, result.index.0), data(&answer_of(&node, &result))))
-            }
+            Ok(Ok((_, result))) => Ok(format!(
+                "id: {}\n{}\n",
+                cursor_after(&node, result.index.0),
+                data(&answer_of(&node, audience, &result))
+            )),
             Ok(Err(error)) => Err(std::io::Error::other(error.to_string())),
             Err(_) => Ok(HEARTBEAT.to_owned()),
         })
@@ -60,6 +63,7 @@ pub(super) async fn events(
 pub(super) async fn results(
     node: &Arc<Node>,
     user: Option<User>,
+    audience: Audience,
     caller: CallerId,
     queries: Vec<PageQuery>,
 ) -> Result<impl Stream<Item = Text> + Send + use<>, HttpError> {
@@ -74,7 +78,7 @@ pub(super) async fn results(
         let (number, result) = result.map_err(|error| std::io::Error::other(error.to_string()))?;
         let (tag, id) = (u128::from_be_bytes(result.tag), cursor_after(&node, result.index.0));
         // Each line of an event's data needs the prefix `data: `.
-        let answer = result.text(|| json_of(&answer_of(&node, &result)).replace('\n', "\ndata: "));
+        let answer = result.text(|| json_of(&answer_of(&node, audience, &result)).replace('\n', "\ndata: "));
         Ok(format!(
             "event: result\ndata: {{\"query\":{number},\"tag\":\"{tag:032x}\",\"id\":\"{id}\",\"answer\":{answer}}}\n\n"
         ))
@@ -82,8 +86,8 @@ pub(super) async fn results(
 }
 
 /// Formats a live query's result like the response body of an ordinary query.
-fn answer_of(node: &Node, LiveResult { reply, index, .. }: &LiveResult) -> String {
-    match query_response(node, reply.clone().map(|reply| (reply, *index))) {
+fn answer_of(node: &Node, audience: Audience, LiveResult { reply, index, .. }: &LiveResult) -> String {
+    match query_response(node, audience, reply.clone().map(|reply| (reply, *index))) {
         Ok(response) => String::from_utf8_lossy(&without_json_position(response.response)).into_owned(),
         Err(error) => HttpError::from(error).text(),
     }

@@ -213,7 +213,8 @@ impl HttpApi {
                     }
                     _ => WatchedItems::in_url(query),
                 };
-                return watch(subscriber, &self.pages, &self.compressor, items, &parts.headers).await;
+                let audience = self.caller_of(parts).admitted.audience();
+                return watch(subscriber, audience, &self.pages, &self.compressor, items, &parts.headers).await;
             }
             Endpoint::Page => {
                 return match self.redirect_to_https(parts) {
@@ -251,16 +252,18 @@ impl HttpApi {
                         )
                     }
                 };
-                let (user, caller) = (user_of(&parts.extensions), self.caller_of(parts).id);
+                let HttpCaller { admitted, id: caller } = self.caller_of(parts);
+                let (audience, user) = (admitted.audience(), admitted.user);
                 if is_live(&parts.headers) {
-                    return live::events(&self.node, user, caller, request.into(), &parts.headers).await;
+                    return live::events(&self.node, user, audience, caller, request.into(), &parts.headers).await;
                 }
                 let request = pb::QueryRequest {
                     request: request.into(),
                     consistency: pb::Consistency::Linearizable.into(),
                     ..pb::QueryRequest::default()
                 };
-                let answered = query::query(&self.node, user, caller, request, Instant::now() + time_max).await?;
+                let answered =
+                    query::query(&self.node, user, audience, caller, request, Instant::now() + time_max).await?;
                 Ok(self.with_position(module_answer(answered.response), answered.log_index))
             }
             _ => Ok(json_answer(StatusCode::OK, described.text.clone())),

@@ -95,6 +95,7 @@ impl Pages {
         };
         let page = Page::of(&bytes).unwrap_or_else(|error| {
             tracing::warn!(%module, error, "the module's web page isn't served");
+            self.node.module_log().warn(&format!("the module's web page isn't served: {error}"));
             None
         });
         let page = page.map(Arc::new);
@@ -128,7 +129,9 @@ impl Pages {
             }
             None => {}
         }
-        let previous = state.previous_module.filter(|_| !prefers_html(headers));
+        // A module that 0.8 has built may contain hidden files such as `.env`, which its rebuild must take offline.
+        let is_hidden = path.split('/').any(|name| name.starts_with('.'));
+        let previous = state.previous_module.filter(|_| !prefers_html(headers) && !is_hidden);
         if let Some(previous) = previous
             && let Some(previous) = self.page_of(previous, &state).await
             && let Some(file) = previous.file(path)

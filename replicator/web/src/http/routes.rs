@@ -43,6 +43,8 @@ use crate::{
     users::AdmittedCaller,
 };
 
+const CREDENTIAL_FOUND: &str = "it has a credential of the node outside of its `tokens`, so the handler gets asterisks";
+
 /// The number of responses to routes' requests, by the status's first digit from 2 to 5.
 static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
@@ -126,9 +128,9 @@ impl HttpApi {
         let credentials = Credentials::in_webhook(&parts.headers, &sender, &self.node.config().access.logins, &[]);
         let encode = |exchange: &Exchange<'_>| {
             let request = exchange.request();
-            credentials.overwrite(&request).inspect(|_| warn_of_credential()).unwrap_or(request)
+            credentials.overwrite(&request).inspect(|_| self.warn_of_route(CREDENTIAL_FOUND)).unwrap_or(request)
         };
-        exchange.warnings.drain(..).for_each(|warning| tracing::warn!("a route's request: {warning}"));
+        exchange.warnings.drain(..).for_each(|warning| self.warn_of_route(&warning));
 
         let user = [USER_PREFIX, caller.user.as_ref().map_or("", User::as_str)].concat();
         let user = User::try_from(user).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -158,9 +160,10 @@ impl HttpApi {
                 }
                 Step::Forward => return Ok(self.with_position(module_answer(response), log_index)),
                 Step::Respond(head, body) => {
-                    exchange.warnings.iter().for_each(|warning| tracing::warn!("a route's request: {warning}"));
+                    exchange.warnings.iter().for_each(|warning| self.warn_of_route(warning));
+                    // A module without the export `rsm_lines` reports the lines of a rolled-back call in its response.
                     if !head.logs.is_empty() {
-                        tracing::warn!(status = head.status, lines = ?head.logs.trim_end(), "a route's request was undone");
+                        self.warn_of_route(&format!("undone with status {}: {}", head.status, head.logs.trim_end()));
                     }
                     return Ok(self.with_position(response::of(head, body)?, log_index));
                 }
@@ -183,9 +186,16 @@ impl HttpApi {
         }
         let request =
             pb::QueryRequest { request, consistency: pb::Consistency::Linearizable.into(), ..Default::default() };
-        let user = caller.admitted.user.clone();
-        let answered = query::query(&self.node, user, caller.id, request, Instant::now() + time_max).await?;
+        let (user, audience) = (caller.admitted.user.clone(), caller.admitted.audience());
+        let answered = query::query(&self.node, user, audience, caller.id, request, Instant::now() + time_max).await?;
         Ok((answered.response, answered.log_index))
+    }
+
+    /// Warns the module's author of a problem with a route's request.
+    fn warn_of_route(&self, problem: &str) {
+        let warning = format!("a route's request: {problem}");
+        tracing::warn!("{warning}");
+        self.node.module_log().warn(&warning);
     }
 
     /// Identifies the caller whose share a hash counts against. Anybody can make up `login:` users, so they count as
@@ -207,12 +217,6 @@ fn url_of(origin: &str, uri: &Uri) -> Result<Url, HttpError> {
     }
     let url = Url::parse(&[origin, uri.path_and_query().map_or("/", |target| target.as_str())].concat());
     url.ok().filter(|_| !origin.ends_with('/')).ok_or_else(|| invalid("the header Host is invalid"))
-}
-
-fn warn_of_credential() {
-    tracing::warn!(
-        "a route's request has a credential of the node outside of its `tokens`: the handler gets asterisks"
-    );
 }
 
 pub(super) fn pairs_of(headers: &HeaderMap) -> Headers {

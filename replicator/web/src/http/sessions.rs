@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tonic::Status;
 
 use super::{HttpCaller, answer::HttpError};
-use crate::{errors, memory::overloaded};
+use crate::{Audience, errors, memory::overloaded};
 
 /// Idle time after which a pooled session is closed instead of reused. Shorter than the cluster's session TTL, unless
 /// that is configured very low.
@@ -115,10 +115,11 @@ impl Sessions {
                 Status::resource_exhausted("too many calls of anonymous callers are under way: try again")
             })?),
         };
-        Ok(self.begin(permit, caller.admitted.user, caller.id, request, time_max)?.await?)
+        let audience = caller.admitted.audience();
+        Ok(self.begin(permit, caller.admitted.user, audience, caller.id, request, time_max)?.await?)
     }
 
-    /// Executes a request as if `user` had sent it.
+    /// Executes an operator's request as if `user` had sent it.
     pub async fn execute_as(
         &self,
         user: User,
@@ -126,13 +127,14 @@ impl Sessions {
         time_max: Duration,
     ) -> Result<pb::ExecuteResponse, Status> {
         let caller = CallerId::new(user.as_str(), ());
-        Ok(self.begin(None, Some(user), caller, request, time_max)?.await?)
+        Ok(self.begin(None, Some(user), Audience::Operator, caller, request, time_max)?.await?)
     }
 
     fn begin(
         &self,
         permit: Option<AnonymousPermit>,
         user: Option<User>,
+        audience: Audience,
         caller: CallerId,
         request: Bytes,
         time_max: Duration,
@@ -142,7 +144,7 @@ impl Sessions {
             (self.0.clone(), self.0.node.requests.client_memory().count(request).map_err(overloaded)?);
         Ok(Execution(Some(Box::pin(async move {
             let _permit = permit;
-            pool.execute(user, caller, request, Instant::now() + time_max).await
+            pool.execute(user, audience, caller, request, Instant::now() + time_max).await
         }))))
     }
 }
@@ -155,6 +157,7 @@ impl SessionPool {
     async fn execute(
         &self,
         user: Option<User>,
+        audience: Audience,
         caller: CallerId,
         request: Bytes,
         mut deadline: Instant,
@@ -205,7 +208,7 @@ impl SessionPool {
                 }
                 None => self.node.sessions.close_later(session),
             }
-            return errors::response(&self.node, executed);
+            return errors::response(&self.node, audience, executed);
         }
     }
 

@@ -36,7 +36,7 @@ use super::{
     topics::follow,
 };
 use crate::{
-    DEADLINE,
+    Audience, DEADLINE,
     live::QUERIES_MAX,
     memory::{CallMemory, WATCHED_ITEM_BYTES, overloaded},
     users::Subscriber,
@@ -79,6 +79,7 @@ impl WatchedItems {
 /// Streams everything that a page watches: events, results of queries, and changes of the cluster.
 pub(super) async fn watch(
     mut subscriber: Subscriber,
+    audience: Audience,
     pages: &Pages,
     compressor: &Arc<MessageCompressor>,
     items: WatchedItems,
@@ -106,7 +107,7 @@ pub(super) async fn watch(
                 follow(subscriber, &positions, refused.collect()).await?.boxed()
             }
         };
-        let results = live::results(&node, user.clone(), caller, queries).await?;
+        let results = live::results(&node, user.clone(), audience, caller, queries).await?;
         Ok(add_cluster_changes(node, pages.clone(), user, stream::select(events, results)))
     };
     let messages = messages.await;

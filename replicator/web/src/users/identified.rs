@@ -15,6 +15,7 @@ use url::Url;
 
 use super::{PresentedLogin, Users, cookie::Cookie};
 use crate::{
+    Audience,
     access::{self, AccessLevel, ApiPath, PlainHttp, ToRoute},
     browsers::FromPage,
 };
@@ -28,6 +29,13 @@ pub struct AdmittedCaller {
     pub is_anonymous: bool,
     /// True if the caller may use operator-only methods.
     pub is_operator: bool,
+}
+
+impl AdmittedCaller {
+    #[must_use]
+    pub const fn audience(&self) -> Audience {
+        if self.is_operator { Audience::Operator } else { Audience::Others }
+    }
 }
 
 /// Returns the user of an admitted call, or None if the caller presented neither a login nor a certificate.

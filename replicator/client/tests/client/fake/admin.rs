@@ -146,6 +146,13 @@ impl server::AdminService for Node {
         Err(Status::unimplemented("the fake never changes"))
     }
 
+    async fn list_module_lines(
+        &self,
+        _: Request<pb::ListModuleLinesRequest>,
+    ) -> Result<Response<pb::ListModuleLinesResponse>, Status> {
+        Err(Status::unimplemented("the fake has no module"))
+    }
+
     async fn remove_node(&self, _: Request<pb::RemoveNodeRequest>) -> Result<Response<pb::RemoveNodeResponse>, Status> {
         Err(Status::unimplemented("the fake keeps its members"))
     }

@@ -219,7 +219,7 @@ fn trap_is_a_result_that_may_change() {
     let (node, now) = node();
     let mut watcher = node.watch(query("bids"), 0);
     for is_news in [true, false] {
-        let trap = NodeError::QueryTrapped(Trap { kind: TrapKind::OutOfFuel, message: String::new() });
+        let trap = query("bids").trapped(Trap { kind: TrapKind::OutOfFuel, message: String::new() });
         node.publish(&[query("bids")], true, vec![EvaluatedQuery { result: Err(trap), ..reply("", 0, 0) }], now);
         assert_eq!(next(&mut watcher).is_some(), is_news);
     }

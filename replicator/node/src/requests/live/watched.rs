@@ -127,6 +127,10 @@ impl Watched {
 pub(super) fn tag_of(reply: &Result<Bytes, NodeError>) -> ResultTag {
     let hash = match reply {
         Ok(reply) => Sha256::digest(reply),
+        // Clients get the tag, so it covers a trap's text only if they may read that text.
+        Err(NodeError::QueryTrapped { trap, .. }) if trap.answer().is_some() => {
+            Sha256::digest(format!("error: {trap}"))
+        }
         Err(error) => Sha256::digest(format!("error: {error}")),
     };
     hash[..16].try_into().expect("a SHA-256 has 32 bytes")

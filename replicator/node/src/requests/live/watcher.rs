@@ -34,13 +34,13 @@ pub struct LiveResult {
 
 impl LiveResult {
     /// Returns the reply's text encoding. On a cache miss, calls `write`, and caches the text for all watchers unless
-    /// it is longer than the reply.
+    /// it is longer than the reply. The text of an error depends on the watcher's rights, so it is never cached.
     pub fn text(&self, write: impl FnOnce() -> String) -> Cow<'_, str> {
         if let Some(text) = self.text.get() {
             return text.into();
         }
         let mut text = write();
-        if text.len() > self.reply_bytes() {
+        if self.reply.is_err() || text.len() > self.reply_bytes() {
             return text.into();
         }
         text.shrink_to_fit();
@@ -53,12 +53,19 @@ impl LiveResult {
     }
 
     fn reply_bytes(&self) -> usize {
-        self.reply.as_ref().map_or_else(|error| error.to_string().len(), Bytes::len)
+        match &self.reply {
+            Ok(reply) => reply.len(),
+            Err(NodeError::QueryTrapped { trap, .. }) => trap.message.len(),
+            Err(error) => error.to_string().len(),
+        }
     }
 
     pub(super) fn has_reply(&self, reply: &Result<Bytes, NodeError>, is_for_all: bool) -> bool {
         let is_same = match (&self.reply, reply) {
             (Ok(one), Ok(other)) => one == other,
+            (Err(NodeError::QueryTrapped { trap: one, .. }), Err(NodeError::QueryTrapped { trap: other, .. })) => {
+                one == other
+            }
             (Err(one), Err(other)) => one.to_string() == other.to_string(),
             _ => false,
         };

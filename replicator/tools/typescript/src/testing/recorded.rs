@@ -130,7 +130,7 @@ impl Repeated {
             let called = self.application.call_within(&context, user.as_ref(), &request, usize::MAX, u64::MAX)?;
             match called.expect("no reply is longer") {
                 Ok(output) => (RequestResult::Reply(output.reply), output.logs),
-                Err(trap) => (RequestResult::Trap(trap), std::mem::take(&mut self.application.trap_places)),
+                Err(trap) => (RequestResult::Trap(trap), std::mem::take(&mut self.application.undone_lines)),
             }
         };
         logs.extend(lines);

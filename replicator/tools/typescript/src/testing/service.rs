@@ -251,7 +251,8 @@ impl Service {
         let entry = Entry { time_us: self.time_us, seed: Seed(std::array::from_fn(|at| hash[at])), command };
         let applied = self.machine.apply(Position::new(1, self.next_index), &entry)?;
         self.next_index += 1;
-        self.keep(applied.pushes, applied.logs);
+        let lines = applied.lines();
+        self.keep(applied.pushes, lines);
         match applied.outcome {
             Outcome::Refused(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),

@@ -14,8 +14,8 @@ fn send(fields: &str, body: &str, request: &[u8]) -> (RequestResult, Vec<String>
     let mut log = Memory::new(&[&linked(fields, body)], Limits { memory_pages: 16, ..limits() });
     let mut client = log.open();
     let applied = log.send(&mut client, request);
-    let Outcome::Executed { result, .. } = applied.outcome else { panic!("{applied:?}") };
-    (result, applied.logs)
+    let Outcome::Executed { result, .. } = &applied.outcome else { panic!("{applied:?}") };
+    (result.clone(), applied.lines())
 }
 
 fn trap(fields: &str, body: &str, request: &[u8]) -> Trap {
@@ -111,7 +111,7 @@ fn text_of_the_initialisation_is_logged_once_and_not_by_queries() {
     let QueryOutcome::Answered { logs, .. } = log.machine.query_as(None, None, b"query").unwrap() else { panic!() };
     assert_eq!(logs, ["query"]);
     let open = || replicator_machine::Command::OpenSession { ttl_us: 0 };
-    assert_eq!([log.apply(open()).logs, log.apply(open()).logs], [vec!["app=wasi"], vec![]]);
+    assert_eq!([log.apply(open()).lines(), log.apply(open()).lines()], [vec!["app=wasi"], vec![]]);
 }
 
 #[test]
@@ -144,8 +144,8 @@ fn guest_sees_only_its_own_pages_and_new_ones_are_cleared() {
     for pages in 4..9u32 {
         let applied = log.send(&mut client, b"text");
         let expected = reply(&[&pages.to_le_bytes()[..], &(pages + 1).to_le_bytes(), &[7; 119_992]].concat());
-        assert!(matches!(applied.outcome, Outcome::Executed { result, .. } if result == expected), "{pages} pages");
-        assert_eq!(applied.logs, ["texttext"]);
+        assert!(matches!(&applied.outcome, Outcome::Executed { result, .. } if *result == expected), "{pages} pages");
+        assert_eq!(applied.lines(), ["texttext"]);
     }
 }
 
