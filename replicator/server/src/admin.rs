@@ -25,8 +25,8 @@ use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminSe
 use replicator_replication::{Member, Placement, steward::Change};
 use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
-use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
-use replicator_web::fetches::ListedFetch;
+use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, ModuleHash, User};
+use replicator_web::{fetches::ListedFetch, http::Application};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::operator_change::{OperatorChange, call, call_about, request_as};
@@ -47,6 +47,7 @@ pub(super) struct AdminApi {
     pub(super) metrics: MetricsHistory,
     /// The sessions in which `ExecuteAs` runs operators' requests on behalf of users.
     pub(super) sessions: Sessions,
+    pub(super) application: Application,
 }
 
 /// Like [`deadline`], but caps the timeout at [`AS_USER_DEADLINE_MAX`].
@@ -89,6 +90,17 @@ impl AdminApi {
     }
 
     /// Completes the audit record of a module activation, and converts the result to the response.
+    /// Fails if a `[[webhook]]` table of this node demands a signature for something that `module` would run unsigned.
+    /// Passes if the module can't be read, which its activation reports.
+    async fn check_signatures(&self, module: ModuleHash) -> Result<(), Status> {
+        let tables = &self.node.config().access.webhooks;
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let described = self.application.description(&self.node, module).await.ok();
+        described.and_then(|described| described.find_undeclared(tables)).map_or(Ok(()), |why| Err(refused(why)))
+    }
+
     async fn end_activation(
         &self,
         change: OperatorChange,
@@ -112,7 +124,11 @@ impl AdminService for AdminApi {
             // Restricted to operators, because hashing the state pauses the state machine.
             admission::for_operators(&request, "state_hash")?;
         }
-        let faults = self.fetches.describe_problem().into_iter().chain(self.slots.describe_problem()).collect();
+        let mut faults =
+            Vec::from_iter(self.fetches.describe_problem().into_iter().chain(self.slots.describe_problem()));
+        if let Some(module) = self.node.status().applied.active_module() {
+            faults.extend(self.check_signatures(module).await.err().map(|error| error.message().to_owned()));
+        }
         let mut response = status::status(&self.node, state_hash, faults).await?;
         if let Some(divergence) = &mut response.divergence
             && admission::for_operators(&request, "a request of somebody else").is_err()
@@ -178,6 +194,7 @@ impl AdminService for AdminApi {
         let deadline = deadline(&request);
         let module = modules::hash(&request.get_ref().sha256, "sha256")?;
         let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
+        self.check_signatures(module).await?;
         let change = self.change(&request, format!("activate module {}", short(&module.0))).await;
         self.end_activation(change, self.node.modules.activate(module, expected, deadline).await).await
     }
@@ -373,6 +390,7 @@ impl AdminService for AdminApi {
             app_config: given.app_config,
             limits: limits::for_founding(given.limits),
         };
+        self.check_signatures(founding.module).await?;
         let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
         let change = self.change(&request, format!("create the cluster of {}", names.join(", "))).await;
         let index = match self.node.found_cluster(founding).await {

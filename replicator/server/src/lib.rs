@@ -126,7 +126,8 @@ fn client_services(
         ClientApi { node: node.clone(), application, users: users.clone(), anonymous: AnonymousSessions::default() };
     let api = Arc::new(api);
     let clients = ReplicatorServiceServer::from_arc(api.clone()).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
-    let admin = AdminApi { node: node.clone(), fetches, slots, metrics, sessions: Sessions::new(node.clone()) };
+    let (sessions, application) = (Sessions::new(node.clone()), Default::default());
+    let admin = AdminApi { node: node.clone(), fetches, slots, metrics, sessions, application };
     let admin = AdminServiceServer::new(admin).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
     let (reporter, health) = tonic_health::server::health_reporter();
     // gRPC reflection lists only the services for clients and operators. Peers use another address.
