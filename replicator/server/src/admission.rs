@@ -69,11 +69,12 @@ fn admit<B>(
     let (method, level) = access::method_access(request);
     // Check this first, so that a method missing from the access table is denied to everybody, even operators.
     let level = level.ok_or_else(|| Status::unimplemented(format!("there is no {method}")))?;
-    if let Some(LoggedIn { user, is_vouched: true, .. }) = login {
-        return match level.lets_users_in() {
-            true => Ok(AdmittedCaller { user: Some(user), ..AdmittedCaller::default() }),
-            false => Err(denied_error(&user, method, level)),
-        };
+    if let Some(login) = login.as_ref().filter(|login| login.is_vouched) {
+        if !level.lets_users_in() {
+            return Err(denied_error(&login.user, method, level));
+        }
+        login.check_access(request)?;
+        return Ok(AdmittedCaller { user: Some(login.user.clone()), ..AdmittedCaller::default() });
     }
     let user = login.map(|login| login.user);
     let caller = origin.caller(request.headers().get(AUTHORIZATION).and_then(|given| given.to_str().ok()));
@@ -122,6 +123,11 @@ fn admit<B>(
         _ => return Err(Status::unauthenticated(why)),
     }
     Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false })
+}
+
+/// Returns true if `request` calls one of [`STREAMING_METHODS`].
+fn is_stream<B>(request: &http::Request<B>) -> bool {
+    STREAMING_METHODS.iter().any(|method| request.uri().path().ends_with(method))
 }
 
 fn denied_error(who: &dyn Display, method: &str, level: AccessLevel) -> Status {
@@ -180,6 +186,8 @@ pub(super) struct AdmittedCall {
     guard: Option<CallGuard>,
     is_long_lasting: bool,
     stored_login: Option<LoginHash>,
+    /// The expiry of the provider's token, if the call is a stream.
+    expires_s: Option<u64>,
 }
 
 impl AdmittedCall {
@@ -191,23 +199,28 @@ impl AdmittedCall {
     ) -> Result<Self, Status> {
         let stored_login = login.as_ref().and_then(|login| login.stored);
         let is_long_lasting = is_long_lasting(request);
+        let expires_s =
+            login.as_ref().and_then(|login| login.expires_s).filter(|_| is_long_lasting || is_stream(request));
         let origin = request.extensions().get::<ConnectionOrigin>();
         let (admitted, guard) = admit_and_count(users, origin, login, request, is_long_lasting)?;
         request.extensions_mut().insert(admitted);
         // A route gets the request's headers, which are then logged.
         request.headers_mut().remove(OperatorSecret::HEADER);
-        Ok(Self { guard, is_long_lasting, stored_login })
+        Ok(Self { guard, is_long_lasting, stored_login, expires_s })
     }
 
     /// Keeps the call counted as in flight until `response`'s body is dropped. A long-lived stream is also ended when
-    /// its stored login ends.
+    /// its stored login ends, or its token expires.
     pub(super) fn attach_to(self, mut response: http::Response<Body>, users: &Users) -> http::Response<Body> {
-        let Self { guard, is_long_lasting, stored_login } = self;
+        let Self { guard, is_long_lasting, stored_login, expires_s } = self;
         if is_long_lasting {
             forbid_buffering(response.headers_mut());
             if let Some(login) = stored_login {
                 response = response.map(|stream| users.end_with_login(login, stream));
             }
+        }
+        if let Some(expires_s) = expires_s {
+            response = response.map(|stream| Users::end_with_token(expires_s, stream));
         }
         // This closure exists only to make the body own `guard`.
         let held = move |_: &Status| _ = &guard;
@@ -248,7 +261,7 @@ impl<S: HttpService> AccessControlled<S> {
         };
         let memory = memory_of(request.extensions());
         if memory.is_counted() {
-            let is_stream = STREAMING_METHODS.iter().any(|method| request.uri().path().ends_with(method));
+            let is_stream = is_stream(&request);
             request = request.map(|body| Body::new(WholeMessages::new(body, memory, is_stream)));
         }
         let (users, answered) = (self.users.clone(), self.service.call(request));
@@ -457,7 +470,7 @@ mod tests {
             let mut request = request(method);
             header.map(|(name, value)| request.headers_mut().insert(name, http::HeaderValue::from_static(value)));
             // Anybody can get a login secret, so it opens no door.
-            let login = LoggedIn { user: User::of_login(&[1; 32]), is_vouched: false, stored: None };
+            let login = LoggedIn::visitor(User::of_login(&[1; 32]));
             let [without, with] = [None, Some(login)].map(|login| admit(&users, &origin, login, &request).is_ok());
             assert_eq!(without, with, "{method}");
             without
@@ -499,7 +512,7 @@ mod tests {
         let refused = call(QUERY, None).err().unwrap();
         assert_eq!((refused.code(), refused.message()), (Code::Unauthenticated, TOKEN_WITHOUT_TLS));
         let user = User::of_login(&[1; 32]);
-        let login = LoggedIn { user: user.clone(), is_vouched: false, stored: None };
+        let login = LoggedIn::visitor(user.clone());
         assert_eq!(call(QUERY, Some(login)).unwrap().user, Some(user));
         assert!(call("/grpc.health.v1.Health/Check", None).is_ok());
     }

@@ -62,7 +62,7 @@ impl PlainHttpService {
         let read = if takes_heartbeats { Ok(()) } else { read_small_body(&mut request).await };
         let is_head = request.method() == Method::HEAD;
         let response = match read {
-            Ok(()) => self.admit_and_answer(request).await,
+            Ok(()) => self.admit_and_answer(request, is_for_person).await,
             Err(failed) => failed.into(),
         };
         // Over HTTP/2, a rejection's body would be a protocol error.
@@ -70,11 +70,15 @@ impl PlainHttpService {
         if is_for_person { Box::pin(explain(response)).await } else { response }
     }
 
-    async fn admit_and_answer(&self, mut request: Request<RequestBody>) -> Response<Body> {
+    async fn admit_and_answer(&self, mut request: Request<RequestBody>, is_for_person: bool) -> Response<Body> {
         let page = match admit_page(&self.origins, &mut request) {
             ControlFlow::Continue(page) => page,
             ControlFlow::Break(response) => return response,
         };
+        if is_for_person && let Some(redirect) = Box::pin(self.api.renew_login(request.uri(), request.headers())).await
+        {
+            return redirect;
+        }
         let response = match self.admit_caller(&mut request).await {
             Ok(call) => {
                 let response = self.api.answer(request).await;

@@ -30,6 +30,9 @@ pub struct Interface {
     /// The name of the method that receives a user's profile at login. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logged_in: Option<String>,
+    /// True if `logged_in` also decides about bearer tokens, and may limit a caller to reading.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub admission: bool,
     /// The types that the schemas refer to.
     #[serde(rename = "$defs")]
     pub types: Map<String, Value>,

@@ -16,6 +16,8 @@ use super::{ConfigError, WebhookConfig, file::seconds};
 
 /// The default of `public_calls_per_sec`.
 pub(super) const PUBLIC_CALLS_PER_SEC: u32 = 50;
+/// As the only item of `allowed_domains`, admits users with any address, or none.
+const ANY_DOMAIN: &str = "*";
 
 /// Who may use the application, besides the holders of certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -50,6 +52,13 @@ impl AccessConfig {
 
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         let refused = |why: &str| Err(ConfigError::Settings(why.to_owned()));
+        let is_silent = |login: &&LoginConfig| login.allowed_domains.is_empty() && login.allowed_groups.is_empty();
+        if let Some(LoginConfig { issuer, .. }) = self.logins.iter().find(is_silent) {
+            return refused(&format!(
+                "the [[login]] of {issuer} doesn't say whom it admits: add `allowed_domains` or `allowed_groups`. \
+                 For everybody who has an account there, write allowed_domains = [\"*\"]"
+            ));
+        }
         let issuers: BTreeSet<&str> = self.logins.iter().map(|login| login.issuer.as_str()).collect();
         match issuers.len() == self.logins.len() {
             true => Ok(()),
@@ -80,7 +89,8 @@ pub struct LoginConfig {
     /// Additional OAuth scopes to request at login.
     #[serde(default, deserialize_with = "scopes")]
     pub scopes: Vec<String>,
-    /// A user needs a verified e-mail address at one of these domains. An empty list admits all users.
+    /// A user needs a verified e-mail address at one of these domains, unless the list is `["*"]`. Either this list or
+    /// `allowed_groups` is required.
     #[serde(default, deserialize_with = "domains")]
     pub allowed_domains: Vec<String>,
     /// A user must be in one of these groups. An empty list admits all users.
@@ -89,6 +99,17 @@ pub struct LoginConfig {
     /// The claim that lists a user's groups, if it isn't `groups`.
     #[serde(default)]
     pub groups_claim: Option<String>,
+    /// The names or paths of further claims, which the module gets with a user's profile.
+    #[serde(default, deserialize_with = "one_or_more")]
+    pub claims: Vec<String>,
+}
+
+impl LoginConfig {
+    /// Returns the domains at one of which a user needs an address. Empty if the address doesn't matter.
+    #[must_use]
+    pub fn required_domains(&self) -> &[String] {
+        if self.allowed_domains == [ANY_DOMAIN] { &[] } else { &self.allowed_domains }
+    }
 }
 
 /// A range of IP addresses, such as `10.0.0.0/8`, or a single address.
@@ -204,7 +225,7 @@ impl fmt::Display for PublicUrl {
 }
 
 const fn default_login_duration() -> Duration {
-    Duration::from_secs(30 * 24 * 3_600)
+    Duration::from_hours(12)
 }
 
 fn login_duration<'de, D: Deserializer<'de>>(given: D) -> Result<Duration, D::Error> {
@@ -252,7 +273,7 @@ fn scopes<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> 
 
 fn domains<'de, D: Deserializer<'de>>(given: D) -> Result<Vec<String>, D::Error> {
     let domains = one_or_more(given)?;
-    match domains.iter().find(|domain| domain.contains(['@', '*', '/', ',', ' '])) {
+    match domains.iter().find(|domain| domain.contains(['@', '*', '/', ',', ' '])).filter(|_| domains != [ANY_DOMAIN]) {
         Some(bad) => {
             Err(D::Error::custom(format!("{bad:?} is no domain: write [\"example.org\", \"mail.example.org\"]")))
         }
@@ -310,7 +331,7 @@ mod tests {
         let read = |text: &str| toml::from_str::<LoginConfig>(text);
         let login = read("issuer = \"https://id.example\"\naudience = \"shop\"").unwrap();
         assert_eq!((login.audience, login.keys), (vec!["shop".to_owned()], None));
-        assert_eq!(login.lasts, Duration::from_secs(30 * 86_400));
+        assert_eq!(login.lasts, Duration::from_hours(12));
         for bad in ["issuer = \"id.example\"\naudience = \"shop\"", "issuer = \"https://id.example\"\naudience = []"] {
             assert!(read(bad).is_err(), "{bad}");
         }
@@ -320,5 +341,21 @@ mod tests {
         assert_eq!(with("scopes = 'profile email'").unwrap().scopes, ["profile", "email"]);
         assert!(with("allowed_domains = '@example.org'").is_err() && with("allowed_groups = []").is_err());
         assert!(lasting("0").is_err() && lasting("\"401 days\"").is_err());
+    }
+
+    #[test]
+    fn login_must_say_whom_it_admits() {
+        let check = |line: &str| {
+            let login = toml::from_str(&format!("issuer = 'https://id.example'\naudience = 'shop'\n{line}"));
+            let logins = vec![login.map_err(|error: toml::de::Error| error.to_string())?];
+            AccessConfig { logins, ..AccessConfig::default() }.check().map_err(|error| error.to_string())
+        };
+        assert!(check("").unwrap_err().contains(r#"write allowed_domains = ["*"]"#));
+        for line in ["allowed_domains = ['*']", "allowed_domains = 'example.org'", "allowed_groups = 'staff'"] {
+            assert_eq!(check(line), Ok(()), "{line}");
+        }
+        for line in ["allowed_domains = ['*', 'example.org']", "allowed_domains = '*.example.org'"] {
+            assert!(check(line).unwrap_err().contains("is no domain"), "{line}");
+        }
     }
 }

@@ -37,11 +37,6 @@ impl ModuleDescription {
     pub(crate) fn routes(&self) -> Option<&RouteSettings> {
         self.interface.as_ref()?.routes.as_ref()
     }
-
-    /// The name of the method that gets the profiles of users who log in, if the module has one.
-    pub(crate) fn logged_in(&self) -> Option<&str> {
-        self.interface.as_ref()?.logged_in.as_deref()
-    }
 }
 
 impl Application {

@@ -10,7 +10,7 @@ use tonic::{
     Code, Status,
     body::Body,
     codegen::http::{
-        Extensions, StatusCode,
+        Extensions, HeaderMap, StatusCode, Uri,
         header::{HeaderValue, LOCATION, SET_COOKIE},
         request::Parts,
     },
@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     DEADLINE,
+    access::ApiPath,
     browsers::FromPage,
     memory::memory_of,
     site::Site,
@@ -74,6 +75,7 @@ impl HttpApi {
         };
         match redirected {
             Ok(redirect) => Ok(with_cookies(redirect_to(&redirect.to)?, redirect.cookies)),
+            Err(failed) if failed.is_silent() => redirect_to(&site.path_of(failed.then())),
             // A logged-in browser has reopened the callback URL, for example from its history.
             Err(failed)
                 if answer.code.is_some() && !failed.is_refusal() && self.users.is_logged_in(headers, &site).await =>
@@ -87,6 +89,16 @@ impl HttpApi {
             }
             Err(failed) => Err(failed.reason.into()),
         }
+    }
+
+    /// Returns the redirect that renews the expired login of a browser that opens `uri`. None if no renewal is due.
+    pub async fn renew_login(&self, uri: &Uri, headers: &HeaderMap) -> Option<HttpResponse> {
+        if ApiPath::of(uri.path()).is_some_and(|path| path.name == "/v1/login") {
+            return None;
+        }
+        let random = || self.node.environment.random();
+        let redirect = self.users.renew_login(uri.path_and_query()?.as_str(), headers, random).await?;
+        Some(with_cookies(redirect_to(&redirect.to).ok()?, redirect.cookies))
     }
 
     /// Ends the login of a browser, and deletes its cookies.

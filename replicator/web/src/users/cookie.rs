@@ -22,6 +22,8 @@ pub(super) enum Cookie {
     LoginChange,
     /// Set at logout, so that the next login makes the provider prompt for an account.
     LoggedOut,
+    /// The provider and the expiry of the last login. It outlasts the login, which is then [renewed](super::renewal).
+    Renewal,
 }
 
 /// A cookie that a browser has sent.
@@ -60,6 +62,7 @@ impl Cookie {
             Self::PendingLogin => "replicator-login-begun",
             Self::LoginChange => "replicator-login-changed",
             Self::LoggedOut => "replicator-logged-out",
+            Self::Renewal => "replicator-login-renewal",
         }
     }
 
@@ -143,7 +146,7 @@ mod tests {
 
     #[test]
     fn each_name_is_reserved_for_the_node() {
-        for cookie in [Cookie::Login, Cookie::PendingLogin, Cookie::LoginChange, Cookie::LoggedOut] {
+        for cookie in [Cookie::Login, Cookie::PendingLogin, Cookie::LoginChange, Cookie::LoggedOut, Cookie::Renewal] {
             for prefix in prefixes(&site("https://n1", "/a", false)) {
                 let pair = format!("{prefix}{}=a", cookie.name());
                 assert!(replicator_routes::wire::has_node_cookie(&pair), "{pair}");

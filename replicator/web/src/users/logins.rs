@@ -4,7 +4,7 @@
 //!
 //! - a *stored login*, for a user that an OpenID Connect provider has authenticated: a secret whose hash the cluster
 //!   stores with the user and the expiry. It is revocable, and its size is independent of the provider's token.
-//! - a *login secret*: a random value whose hash is the user's name. The cluster doesn't store it.
+//! - a *login secret*: a random value whose hash is a visitor's name. The cluster doesn't store it.
 //! - a provider's ID token. No node sets such a cookie, but one that a browser has counts until the token expires.
 
 use std::{
@@ -15,6 +15,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use futures::{StreamExt as _, stream};
 use http_body_util::{BodyStream, StreamBody};
+use jsonwebtoken::get_current_timestamp;
 use replicator_machine::LogOut;
 use replicator_node::{Node, NodeError};
 use replicator_types::{LoginHash, User};
@@ -26,15 +27,17 @@ use tonic::{
 };
 
 use super::{
-    LoggedIn, SECRET_BYTES, Users,
+    Access, LoggedIn, SECRET_BYTES, Users,
     cookie::Cookie,
     openid::{self, Provider},
-    profile::{Claims, Profile},
+    profile::Profile,
 };
 use crate::{DEADLINE, errors, site::Site};
 
 /// Prefix of the cookie value of a stored login.
 const STORED: &str = "stored:";
+/// Part of the secret of a stored login that may only read. The stored hash covers it, so the browser can't remove it.
+const READ_ONLY: &str = ".read";
 /// How often an idle stream checks whether the user's login has ended.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Cookie lifetime for a login that the cluster doesn't store. Browsers allow at most 400 days.
@@ -54,8 +57,8 @@ impl PresentedLogin {
     /// format.
     ///
     /// # Errors
-    /// If a provider's token is invalid, or a stored login can't be looked up. An invalid token in a cookie or a
-    /// webhook yields None instead, so that the caller keeps anonymous access.
+    /// If a provider's token is invalid, the module refuses its user, or a stored login can't be looked up. An invalid
+    /// token in a cookie or a webhook yields None instead, so that the caller keeps anonymous access.
     pub async fn verify(self) -> Result<Option<LoggedIn>, Status> {
         let verified = match self.is_by_cookie {
             true => self.users.verify_cookie(&self.login).await,
@@ -63,6 +66,7 @@ impl PresentedLogin {
         };
         match verified {
             Err(refused) if self.is_optional && refused.code() == Code::Unauthenticated => Ok(None),
+            Err(refused) if self.is_by_cookie && refused.code() == Code::PermissionDenied => Ok(None),
             verified => verified,
         }
     }
@@ -95,10 +99,11 @@ impl Users {
     /// Verifies a provider's token or a login secret.
     pub(super) async fn verify(&self, login: &str) -> Result<Option<LoggedIn>, Status> {
         let Some(provider) = self.provider_of(login).await? else {
-            return Ok(secret_user(login).map(|user| LoggedIn { user, is_vouched: false, stored: None }));
+            return Ok(secret_user(login).map(LoggedIn::visitor));
         };
-        let user = provider.verify(login).await.map_err(Status::unauthenticated)?;
-        Ok(Some(LoggedIn { user, is_vouched: true, stored: None }))
+        let token = provider.verify(login).await.map_err(Status::unauthenticated)?;
+        let (user, expires_s, access) = (token.user.clone(), Some(token.expires_s), self.admit_token(&token).await?);
+        Ok(Some(LoggedIn { user, is_vouched: true, stored: None, expires_s, access }))
     }
 
     async fn verify_cookie(&self, login: &str) -> Result<Option<LoggedIn>, Status> {
@@ -108,7 +113,8 @@ impl Users {
         let user = node.requests.user_of_login(&login, Instant::now() + DEADLINE).await;
         match user.map_err(|error| status(node, error))? {
             Some(user) if self.still_admits(&user, secret).await => {
-                Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login) }))
+                let access = if secret.contains(READ_ONLY) { Access::ReadOnly } else { Access::Full };
+                Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login), expires_s: None, access }))
             }
             _ => Ok(None),
         }
@@ -141,6 +147,13 @@ impl Users {
         Body::new(StreamBody::new(parts.fuse()))
     }
 
+    /// Wraps a response `stream` so that it ends when a token that expires at `expires_s` is no longer accepted.
+    pub fn end_with_token(expires_s: u64, stream: Body) -> Body {
+        let left_s = expires_s.saturating_add(openid::LEEWAY_S + 1).saturating_sub(get_current_timestamp());
+        let expiry = tokio::time::sleep(Duration::from_secs(left_s));
+        Body::new(StreamBody::new(BodyStream::new(stream).take_until(expiry)))
+    }
+
     /// Returns whether a browser is logged in.
     pub(crate) async fn is_logged_in(&self, headers: &HeaderMap, site: &Site) -> bool {
         match Cookie::Login.find(headers, site) {
@@ -161,7 +174,8 @@ impl Users {
             && let Some(provider) = self.provider_of(token).await?
         {
             let (user, claims) = provider.verify_for(token, None).await.map_err(Status::unauthenticated)?;
-            let cookies = self.start_login(user.clone(), &claims, provider, site, random).await?;
+            let profile = Profile::of_token(&claims, &provider.config).map_err(Status::permission_denied)?;
+            let cookies = self.start_login(user.clone(), &profile, provider, site, random).await?;
             return Ok((user, cookies));
         }
         let secret = token.map_or_else(|| BASE64_URL_SAFE_NO_PAD.encode(random), str::to_owned);
@@ -172,19 +186,18 @@ impl Users {
     /// Starts the login of a `user` that `provider` has authenticated. Returns the cookies to set.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` if the configuration or the module doesn't admit a user with these claims.
+    /// `PERMISSION_DENIED` if the module doesn't admit a user with this `profile`.
     pub(super) async fn start_login(
         &self,
         user: User,
-        claims: &Claims,
+        profile: &Profile,
         provider: &Provider,
         site: &Site,
         random: [u8; SECRET_BYTES],
     ) -> Result<Vec<HeaderValue>, Status> {
-        let profile = Profile::of_admitted(claims, &provider.config).map_err(Status::permission_denied)?;
-        self.report_login(&user, &profile).await?;
+        let limit = if self.admit(&user, profile).await? == Access::ReadOnly { READ_ONLY } else { "" };
         let node = self.0.node.as_ref().ok_or_else(|| Status::unimplemented("this server can't store logins"))?;
-        let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + &provider.rules_suffix;
+        let secret = BASE64_URL_SAFE_NO_PAD.encode(random) + limit + &provider.rules_suffix;
         let lasts = provider.login_duration();
         let stored = node.requests.log_in(hash(&secret), user, lasts, node.requests.deadline(DEADLINE)).await;
         stored.map_err(|error| status(node, error))?;
@@ -206,6 +219,8 @@ impl Users {
         let mut deleted: Vec<HeaderValue> =
             sent.iter().flat_map(|cookie| Cookie::Login.delete(cookie.name, site)).collect();
         deleted.extend(Cookie::LoginChange.delete(Cookie::LoginChange.name(), site));
+        let renewals = Cookie::Renewal.find_all(headers, site);
+        deleted.extend(renewals.iter().flat_map(|cookie| Cookie::Renewal.delete(cookie.name, site)));
         deleted.extend(self.ask_next_person(site));
         Ok(deleted)
     }

@@ -3,6 +3,7 @@
 //! A call authenticates with a bearer token, a login cookie, or else its connection's client certificate. A request's
 //! log entry contains only the user's name, so all replicas agree on the user, and the credential isn't replicated.
 
+mod admission;
 mod cookie;
 mod discovery;
 mod fetch;
@@ -13,6 +14,7 @@ mod profile;
 mod rate;
 mod redeem;
 mod redirect;
+mod renewal;
 mod signatures;
 mod topics;
 mod verified_tokens;
@@ -26,8 +28,8 @@ use tonic::{Status, codegen::http::HeaderMap};
 
 pub(crate) use self::topics::Guarded;
 pub use self::{
-    identified::AdmittedCaller, identified::bearer_token, identified::user_of, identified::webhook_method,
-    rate::WrongSignatures, topics::Subscriber,
+    admission::Access, identified::AdmittedCaller, identified::bearer_token, identified::user_of,
+    identified::webhook_method, rate::WrongSignatures, topics::Subscriber,
 };
 pub(crate) use self::{identified::bearer_in, logins::login_secret_in, openid::is_token_for};
 pub(crate) use self::{
@@ -68,6 +70,17 @@ pub struct LoggedIn {
     pub is_vouched: bool,
     /// The login's hash, if the cluster stores the login and can therefore revoke it.
     pub stored: Option<LoginHash>,
+    /// The expiry of a provider's token, in Unix seconds. None for other logins.
+    pub expires_s: Option<u64>,
+    pub access: Access,
+}
+
+impl LoggedIn {
+    /// Returns the login of a caller who has shown only a login secret.
+    #[must_use]
+    pub const fn visitor(user: User) -> Self {
+        Self { user, is_vouched: false, stored: None, expires_s: None, access: Access::Full }
+    }
 }
 
 impl Users {

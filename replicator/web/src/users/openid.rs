@@ -23,6 +23,7 @@ use replicator_types::User;
 use serde::Deserialize;
 
 use super::{
+    admission::VerifiedToken,
     discovery::Discovery,
     fetch,
     profile::{Claims, Profile, rules_suffix},
@@ -34,6 +35,8 @@ const KEYS_AGE_MAX: Duration = Duration::from_secs(600);
 /// Minimum interval between fetches of the keys, however many tokens name an unknown key. Also the retry interval for a
 /// discovery document that has never been fetched successfully.
 pub(super) const READ_AGAIN: Duration = Duration::from_secs(5);
+/// How long a token is still accepted after its expiry, because clocks differ.
+pub(super) const LEEWAY_S: u64 = 60;
 const REQUIRED_CLAIMS: [&str; 4] = ["exp", "iss", "aud", "sub"];
 /// The `events` member that distinguishes a back-channel logout token from an ID token.
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
@@ -61,7 +64,7 @@ struct Keys {
     set: Arc<Vec<Jwk>>,
     /// The tokens verified with `set`. Reset whenever `set` is replaced, so that tokens of a revoked key become
     /// invalid.
-    verified: Arc<VerifiedTokens>,
+    verified: Arc<VerifiedTokens<Arc<VerifiedToken>>>,
     read: Option<Instant>,
     tried: Option<Instant>,
     /// Why the last attempt to read the keys has failed.
@@ -145,21 +148,20 @@ impl Provider {
         is_tenant.then(|| iss.to_owned())
     }
 
-    /// Verifies a bearer token, with caching, and returns its user. The error explains why the token is invalid or the
-    /// configuration doesn't admit its user.
-    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<User, String> {
+    /// Verifies a bearer token, with caching. The error explains why the token is invalid or the configuration doesn't
+    /// admit its user.
+    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<Arc<VerifiedToken>, String> {
         let known = self.known();
-        if let Some(user) = known.verified.user_at(token, get_current_timestamp()) {
+        if let Some(verified) = known.verified.find_at(token, get_current_timestamp()) {
             self.renew_old_keys(&known);
-            return Ok(user);
+            return Ok(verified);
         }
         // Boxed, so that cache hits don't reserve memory for this future.
         let (user, claims) = Box::pin(self.verify_for(token, None)).await?;
-        Profile::of_admitted(&claims, &self.config)?;
-        if let Some(expires_s) = claims.get("exp").and_then(|claim| claim.as_u64()) {
-            known.verified.insert(token, user.clone(), get_current_timestamp()..expires_s);
-        }
-        Ok(user)
+        let expires_s = claims.get("exp").and_then(|claim| claim.as_f64()).unwrap_or_default() as u64;
+        let verified = Arc::new(VerifiedToken::new(user, Profile::of_token(&claims, &self.config)?, expires_s));
+        known.verified.insert(token, verified.clone(), get_current_timestamp()..expires_s);
+        Ok(verified)
     }
 
     /// Verifies a token, bypassing the cache, and returns its user and claims. If `nonce` is given, the token's `nonce`
@@ -176,7 +178,7 @@ impl Provider {
             self.issuer_of_users(&iss).await.ok_or_else(|| format!("the token is of {iss:?}, not of {issuer}"))?;
         let key = self.key(header.kid.as_deref()).await?;
         let mut rules = Validation::new(header.alg);
-        rules.validate_nbf = true;
+        (rules.validate_nbf, rules.leeway) = (true, LEEWAY_S);
         rules.set_required_spec_claims(&REQUIRED_CLAIMS);
         rules.set_issuer(&[iss]);
         rules.set_audience(&self.config.audience);

@@ -39,7 +39,7 @@ fn forget_attempts(provider: &Provider) {
 #[tokio::test]
 async fn user_has_issuer_and_subject_of_the_token() {
     let (there, provider) = started().await;
-    let user = provider.verify(&there.token("7", "shop", 60)).await.unwrap();
+    let user = provider.verify(&there.token("7", "shop", 60)).await.unwrap().user.clone();
     assert_eq!(user.to_string(), format!("openid:{}#7", there.issuer));
 }
 
@@ -90,10 +90,10 @@ async fn token_is_remembered_until_it_expires_or_its_key_is_withdrawn() {
     let expires_s = 9_999_999_999_u64;
     let token = there.sign(&json!({ "iss": there.issuer, "sub": "7", "aud": "shop", "exp": expires_s }));
     provider.read_keys().await;
-    let user = provider.verify(&token).await.unwrap();
-    let remembered = [expires_s - 1, expires_s].map(|now_s| provider.known().verified.user_at(&token, now_s));
-    assert_eq!(remembered, [Some(user.clone()), None]);
-    assert_eq!(provider.verify(&token).await, Ok(user));
+    let verified = provider.verify(&token).await.unwrap();
+    let remembered = [expires_s - 1, expires_s].map(|now_s| provider.known().verified.find_at(&token, now_s).is_some());
+    assert_eq!(remembered, [true, false]);
+    assert!(Arc::ptr_eq(&provider.verify(&token).await.unwrap(), &verified));
     there.rotate();
     forget_attempts(&provider);
     provider.read_keys().await;

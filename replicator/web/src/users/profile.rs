@@ -1,33 +1,37 @@
-//! Extracts a user's profile from a provider's claims, applies the admission rules, and passes the profile to the
-//! module.
-
-use std::time::Instant;
+//! Extracts a user's profile from a provider's claims, and applies the configuration's admission rules.
 
 use replicator_node::config::LoginConfig;
-use replicator_types::User;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use tonic::Status;
-
-use super::Users;
-use crate::{DEADLINE, errors};
 
 const GOOGLE: &str = "https://accounts.google.com";
 
 /// The claims of a token, or of a provider's endpoint `userinfo`.
 pub(super) type Claims = Map<String, Value>;
 
-/// A user's name, email address and groups, as passed to the module.
+/// What the module learns about a user.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Profile {
     name: Option<String>,
     email: Option<String>,
     is_email_verified: bool,
     groups: Vec<String>,
+    /// The claims that the configuration lists, if the user has them.
+    claims: Claims,
+    /// None for a browser that has returned from the provider.
+    scopes: Option<Vec<String>>,
 }
 
 impl Profile {
+    /// Like [`Self::of_admitted`], for the claims of a token that a caller has sent. Adds the token's scopes.
+    pub(super) fn of_token(claims: &Claims, config: &LoginConfig) -> Result<Self, String> {
+        // RFC 9068 has `scope`. Microsoft and Okta use `scp`.
+        let lists = ["scope", "scp"].into_iter().flat_map(|name| texts(claims, name));
+        let scopes = lists.flat_map(|list| list.split_whitespace()).map(str::to_owned).collect();
+        Ok(Self { scopes: Some(scopes), ..Self::of_admitted(claims, config)? })
+    }
+
     /// Extracts a user's profile from `claims`, and enforces `allowed_domains` and `allowed_groups`.
     ///
     /// # Errors
@@ -41,7 +45,9 @@ impl Profile {
             name: text("name").or_else(|| text("preferred_username")).map(str::to_owned),
             email: text("email").map(str::to_owned),
             is_email_verified: text("email").is_some() && (is_true("email_verified") || is_true("xms_edov")),
-            groups: groups(claims, groups_claim),
+            groups: texts(claims, groups_claim).map(str::to_owned).collect(),
+            claims: config.claims.iter().filter_map(|name| Some((name.clone(), find(claims, name)?.clone()))).collect(),
+            scopes: None,
         };
         // For Google, trust only `hd`, the hosted domain: a private account can have a verified company address, and
         // keeps it after its owner leaves the company.
@@ -51,10 +57,10 @@ impl Profile {
                 text("email").filter(|_| profile.is_email_verified).and_then(|email| Some(email.rsplit_once('@')?.1))
             }
         };
-        let is_allowed =
-            |domain: &str| config.allowed_domains.iter().any(|allowed| allowed.eq_ignore_ascii_case(domain));
-        if !config.allowed_domains.is_empty() && !domain.is_some_and(is_allowed) {
-            let domains = config.allowed_domains.join(" or ");
+        let domains = config.required_domains();
+        let is_allowed = |domain: &str| domains.iter().any(|allowed| allowed.eq_ignore_ascii_case(domain));
+        if !domains.is_empty() && !domain.is_some_and(is_allowed) {
+            let domains = domains.join(" or ");
             return Err(format!("this application is only for accounts with a verified address at {domains}"));
         }
         if !config.allowed_groups.is_empty()
@@ -70,18 +76,18 @@ impl Profile {
     }
 }
 
-/// Returns the groups in the claim `name`, which is tried as a literal key, and then as a path such as
-/// `realm_access.roles`.
-fn groups(claims: &Claims, name: &str) -> Vec<String> {
-    let nested = || {
+/// Returns the claim `name`, which is tried as a literal key, and then as a path such as `realm_access.roles`.
+fn find<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
+    claims.get(name).or_else(|| {
         let (first, rest) = name.split_once('.')?;
         rest.split('.').try_fold(claims.get(first)?, |object, key| object.get(key))
-    };
-    match claims.get(name).or_else(nested) {
-        Some(Value::Array(groups)) => groups.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-        Some(Value::String(group)) => vec![group.clone()],
-        _ => Vec::new(),
-    }
+    })
+}
+
+/// Returns the texts in the claim `name`, which is a list or a single text.
+fn texts<'a>(claims: &'a Claims, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let items = |claim: &'a Value| claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    find(claims, name).into_iter().flat_map(items).filter_map(Value::as_str)
 }
 
 pub(super) fn is_google(config: &LoginConfig) -> bool {
@@ -91,7 +97,7 @@ pub(super) fn is_google(config: &LoginConfig) -> bool {
 /// Returns the scopes to ask a provider for, besides `openid`.
 pub(super) fn extra_scopes(config: &LoginConfig) -> Vec<&str> {
     let mut scopes: Vec<&str> = config.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid").collect();
-    if !config.allowed_domains.is_empty() && !scopes.contains(&"email") {
+    if !config.required_domains().is_empty() && !scopes.contains(&"email") {
         scopes.push("email");
     }
     scopes
@@ -100,36 +106,11 @@ pub(super) fn extra_scopes(config: &LoginConfig) -> Vec<&str> {
 /// Returns a hash of the admission rules, which is appended to the secrets of stored logins. Empty if the rules admit
 /// everybody. Stored logins keep no claims to recheck, so changed rules invalidate them through this suffix.
 pub(super) fn rules_suffix(config: &LoginConfig) -> String {
-    if config.allowed_domains.is_empty() && config.allowed_groups.is_empty() {
+    if config.required_domains().is_empty() && config.allowed_groups.is_empty() {
         return String::new();
     }
-    let rules = json!([config.allowed_domains, config.allowed_groups, config.groups_claim]).to_string();
+    let rules = json!([config.required_domains(), config.allowed_groups, config.groups_claim]).to_string();
     format!(".{}", base16ct::lower::encode_string(&Sha256::digest(rules)[..8]))
-}
-
-impl Users {
-    /// Calls the module's login method with `profile`, if there is such a method. The call runs as the user `claims:…`,
-    /// which no client can authenticate as, so the module can trust the profile.
-    ///
-    /// # Errors
-    /// If the method refuses the user, or can't be called.
-    pub(super) async fn report_login(&self, user: &User, profile: &Profile) -> Result<(), Status> {
-        let (Some(node), Some(sessions)) = (&self.0.node, &self.0.sessions) else { return Ok(()) };
-        let state = node.requests.latest(Instant::now() + DEADLINE).await;
-        let state = state.map_err(|error| errors::error_with_details(node, error))?;
-        let described = self.0.application.description(node, state.module).await?;
-        let Some(method) = described.logged_in() else { return Ok(()) };
-        let request = json!({ method: { "profile": profile } }).to_string();
-        let time_max = node.requests.deadline(DEADLINE) - Instant::now();
-        let executed = sessions.execute_as(user.as_claims(), request.into(), time_max).await?;
-        let answer: Value = serde_json::from_slice(&executed.response).unwrap_or_default();
-        match (answer.get("ok"), answer.get("error")) {
-            (Some(_), _) => Ok(()),
-            (_, Some(Value::String(why))) => Err(Status::permission_denied(why)),
-            (_, Some(why)) => Err(Status::permission_denied(format!("the application refuses this login: {why}"))),
-            _ => Err(Status::internal(format!("the application can't take this login: {answer}"))),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -160,6 +141,32 @@ mod tests {
         let google = format!("issuer = '{GOOGLE}'\n{rules}");
         assert!(read(&google, &json!({ "email": "ann@example.org", "email_verified": true })).is_err());
         assert!(read(&google, &json!({ "hd": "example.org" })).is_ok());
+    }
+
+    #[test]
+    fn any_domain_admits_users_without_an_address_and_keeps_their_logins() {
+        assert!(read("allowed_domains = '*'", &json!({})).is_ok());
+        let config = LoginConfig { allowed_domains: vec!["*".to_owned()], ..LoginConfig::default() };
+        assert_eq!((rules_suffix(&config), extra_scopes(&config)), (String::new(), Vec::new()));
+    }
+
+    #[test]
+    fn profile_has_only_the_listed_claims() {
+        let claims = json!({ "tenant": "a", "address": { "country": "DE", "street": "B" }, "birthdate": "2000" });
+        let profile = read("claims = ['tenant', 'address.country', 'locale']", &claims).unwrap();
+        assert_eq!(json!(profile.claims), json!({ "tenant": "a", "address.country": "DE" }));
+    }
+
+    #[test]
+    fn token_always_has_a_list_of_scopes() {
+        for (claims, expected) in [
+            (json!({ "scope": "read write" }), json!(["read", "write"])),
+            (json!({ "scp": ["read", "write"] }), json!(["read", "write"])),
+            (json!({}), json!([])),
+        ] {
+            let profile = Profile::of_token(claims.as_object().unwrap(), &LoginConfig::default()).unwrap();
+            assert_eq!(json!(profile.scopes), expected);
+        }
     }
 
     #[test]

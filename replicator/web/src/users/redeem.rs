@@ -34,12 +34,15 @@ pub(super) struct Tokens {
 }
 
 impl Provider {
-    /// Merges the `userinfo` endpoint's claims into `claims`, if the configuration needs extra scopes or groups. Many
-    /// providers return the name, email address and groups only there.
+    /// Merges the `userinfo` endpoint's claims into `claims`, if the configuration needs extra scopes, groups or claims.
+    /// Many providers return the name, email address and groups only there.
     pub(super) async fn add_userinfo(&self, claims: &mut Claims, tokens: &Tokens) -> Result<(), String> {
         let discovery = self.discovery().await?;
         let (Some(endpoint), Some(token)) = (&discovery.userinfo_endpoint, &tokens.access) else { return Ok(()) };
-        if extra_scopes(&self.config).is_empty() && self.config.allowed_groups.is_empty() {
+        if extra_scopes(&self.config).is_empty()
+            && self.config.allowed_groups.is_empty()
+            && self.config.claims.is_empty()
+        {
             return Ok(());
         }
         let answer = fetch::get_with_token(endpoint, token).await?;

@@ -20,7 +20,7 @@ use super::{
     SECRET_BYTES, Users,
     cookie::Cookie,
     openid::Provider,
-    profile::{Claims, extra_scopes, is_google},
+    profile::{Claims, Profile, extra_scopes, is_google},
 };
 use crate::site::Site;
 
@@ -31,6 +31,8 @@ const PENDING_MAX: Duration = Duration::from_secs(900);
 const PENDING_BYTES_MAX: usize = 3_000;
 /// Maximum length of the path to open after a login. A longer path is replaced by `/`.
 const PATH_BYTES_MAX: usize = 1_000;
+/// The `prompt` with which a provider shows no page, and returns an error if it would have to.
+pub(super) const SILENT_PROMPT: &str = "none";
 
 /// The characters that are encoded in forms and queries.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -45,6 +47,9 @@ pub(crate) struct PendingLogin {
     pub issuer: String,
     /// The path to open after the login.
     then: String,
+    /// True if the login has [`SILENT_PROMPT`].
+    #[serde(default)]
+    is_silent: bool,
 }
 
 /// The parameters of a request that starts a login.
@@ -105,6 +110,11 @@ impl FailedLogin {
     /// Returns true if the provider authenticated the user, but the configuration or the module denied access.
     pub(crate) fn is_refusal(&self) -> bool {
         self.pending.is_some() && self.reason.code() == Code::PermissionDenied
+    }
+
+    /// Returns true if the person hasn't asked for this login, and needn't be told that it has failed.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.pending.as_ref().is_some_and(|login| login.is_silent) && !self.is_refusal()
     }
 
     /// Returns the path to open after the login, or `/` if there is no pending login.
@@ -172,7 +182,8 @@ impl Users {
         let discovery = provider.discovery().await.map_err(Status::unavailable)?;
         let endpoint = discovery.authorization_endpoint().map_err(Status::failed_precondition)?;
         let secret = BASE64_URL_SAFE_NO_PAD.encode(random);
-        let login = PendingLogin { secret, issuer: provider.issuer().to_owned(), then };
+        let is_silent = link.prompt == Some(SILENT_PROMPT);
+        let login = PendingLogin { secret, issuer: provider.issuer().to_owned(), then, is_silent };
         let (redirect_uri, state, nonce, challenge) =
             (redirect_uri(site), login.proof("state"), login.proof("nonce"), login.challenge());
         let scope = [vec!["openid"], extra_scopes(&provider.config)].concat().join(" ");
@@ -224,8 +235,13 @@ impl Users {
     ) -> Result<Redirect, FailedLogin> {
         let Authenticated { user, claims, provider, pending, redirect } =
             self.authenticate(answer, headers, site).await?;
-        match self.start_login(user, &claims, provider, site, random).await {
-            Ok(cookies) => Ok(Redirect { cookies: [cookies, redirect.cookies].concat(), ..redirect }),
+        let renewal = Vec::from_iter(self.renewal_cookie(provider, site));
+        let started = match Profile::of_admitted(&claims, &provider.config) {
+            Ok(profile) => self.start_login(user, &profile, provider, site, random).await,
+            Err(why) => Err(Status::permission_denied(why)),
+        };
+        match started {
+            Ok(cookies) => Ok(Redirect { cookies: [cookies, renewal, redirect.cookies].concat(), ..redirect }),
             Err(reason) => Err(FailedLogin::reported(reason, pending, answer)),
         }
     }

@@ -10,35 +10,37 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use replicator_types::User;
-
 /// Limit on the total length of the tokens. A full cache is cleared.
 const TOKEN_BYTES_MAX: usize = 4 << 20;
 
-/// Cache of the tokens verified with one key set. Times are Unix seconds.
-#[derive(Default)]
-pub(super) struct VerifiedTokens(Mutex<Tokens>);
+/// Cache of the tokens verified with one key set, each with the result `T` of its verification. Times are Unix seconds.
+pub(super) struct VerifiedTokens<T>(Mutex<Tokens<T>>);
 
-#[derive(Default)]
-struct Tokens {
-    users: HashMap<String, (User, Range<u64>)>,
+struct Tokens<T> {
+    results: HashMap<String, (T, Range<u64>)>,
     bytes: usize,
 }
 
-impl VerifiedTokens {
-    /// Returns the user of a token that is known to be valid at `now_s`.
-    pub(super) fn user_at(&self, token: &str, now_s: u64) -> Option<User> {
+impl<T> Default for VerifiedTokens<T> {
+    fn default() -> Self {
+        Self(Mutex::new(Tokens { results: HashMap::new(), bytes: 0 }))
+    }
+}
+
+impl<T: Clone> VerifiedTokens<T> {
+    /// Returns the result for a token that is known to be valid at `now_s`.
+    pub(super) fn find_at(&self, token: &str, now_s: u64) -> Option<T> {
         let tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (user, valid_s) = tokens.users.get(token)?;
-        valid_s.contains(&now_s).then(|| user.clone())
+        let (result, valid_s) = tokens.results.get(token)?;
+        valid_s.contains(&now_s).then(|| result.clone())
     }
 
-    pub(super) fn insert(&self, token: &str, user: User, valid_s: Range<u64>) {
+    pub(super) fn insert(&self, token: &str, result: T, valid_s: Range<u64>) {
         let mut tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens.bytes + token.len() > TOKEN_BYTES_MAX {
-            *tokens = Tokens::default();
+            (tokens.results, tokens.bytes) = (HashMap::new(), 0);
         }
-        if tokens.users.insert(token.to_owned(), (user, valid_s)).is_none() {
+        if tokens.results.insert(token.to_owned(), (result, valid_s)).is_none() {
             tokens.bytes += token.len();
         }
     }
@@ -46,15 +48,17 @@ impl VerifiedTokens {
 
 #[cfg(test)]
 mod tests {
+    use replicator_types::User;
+
     use super::*;
 
     #[test]
     fn token_is_known_only_during_its_period() {
         let (tokens, user) = (VerifiedTokens::default(), User::of_login(&[1; 32]));
         tokens.insert("a.b.c", user.clone(), 10..20);
-        let found = [9, 10, 19, 20].map(|now_s| tokens.user_at("a.b.c", now_s));
+        let found = [9, 10, 19, 20].map(|now_s| tokens.find_at("a.b.c", now_s));
         assert_eq!(found, [None, Some(user.clone()), Some(user), None]);
-        assert_eq!(tokens.user_at("a.b.d", 10), None);
+        assert_eq!(tokens.find_at("a.b.d", 10), None);
     }
 
     #[test]
@@ -62,6 +66,6 @@ mod tests {
         let tokens = VerifiedTokens::default();
         let texts = ["a", "b", "c"].map(|letter| letter.repeat(TOKEN_BYTES_MAX / 2));
         texts.iter().for_each(|token| tokens.insert(token, User::of_login(&[1; 32]), 0..1));
-        assert_eq!(texts.map(|token| tokens.user_at(&token, 0).is_some()), [false, false, true]);
+        assert_eq!(texts.map(|token| tokens.find_at(&token, 0).is_some()), [false, false, true]);
     }
 }

@@ -168,6 +168,7 @@ fn only_operators_reach_sql() {
         let (provider, secret_file) = (Provider::start().await?, s.file("secret", SIGNATURE)?);
         let settings = format!(
             "public = true\npublic_calls_per_sec = 1000\n[[login]]\nissuer = {:?}\naudience = \"bank\"\n\
+             allowed_domains = \"*\"\n\
              [[webhook]]\nmethod = \"sql\"\nsignature = \"token\"\nsecret_file = {secret_file:?}\n",
             provider.issuer
         );

@@ -181,7 +181,7 @@ pub(super) fn configure(folder: &Path, host: usize, settings: &Settings) -> io::
          public = true\npublic_calls_per_sec = 1000000\n\
          [chain]\nleast_length = 1\n\
          [images]\nlog_bytes = 65536\n\
-         [[login]]\nissuer = \"{}\"\naudience = \"{}\"\nkeys = \"{}\"\n\
+         [[login]]\nissuer = \"{}\"\naudience = \"{}\"\nkeys = \"{}\"\nallowed_domains = \"*\"\n\
          [[fetch_host]]\nhost = \"{}\"\n",
         name(host),
         data_dir(folder, host).display(),
