@@ -103,8 +103,8 @@ export declare class Cluster {
   /** Returns a read-only method as a function. `args` are fixed arguments, such as `{}` for a method without any. */
   reader(method: string, args?: object): Query<any[], any>;
   /**
-   * Logs this browser in: as a new user with a login secret, or as the user of an OpenID Connect provider's token.
-   * Returns the user.
+   * Logs this browser in: as the user of an OpenID Connect provider's token, or else as a new visitor with a login
+   * secret. Returns the service's `cx.user` or `cx.visitor`.
    */
   logIn(token?: string): Promise<string>;
   /** Logs this browser out, and reloads its pages: see `onLogout`. */

@@ -173,8 +173,8 @@ export class Cluster {
   }
 
   /**
-   * Logs this browser in: as a new user, or as the user of an OpenID Connect provider's token. Returns the user. Live
-   * queries restart, because their results may depend on the user.
+   * Logs this browser in: as a new visitor, or as the user of an OpenID Connect provider's token. Returns that name.
+   * Live queries restart, because their results may depend on the user.
    * @param {string} [token]
    */
   async logIn(token) {
