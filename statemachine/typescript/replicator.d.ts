@@ -79,8 +79,8 @@ declare module "replicator" {
   /** A column's value. Integers beyond 2^53 are bigints. */
   export type SqlValue = null | number | bigint | string | Uint8Array;
   export type Row = Record<string, SqlValue>;
-  /** What `${…}` may be in a statement. A boolean is stored as 0 or 1, and `undefined` as null. */
-  export type Parameter = SqlValue | boolean | undefined | Sql;
+  /** What `${…}` may be in a statement. A boolean is stored as 0 or 1. For an optional value, write `?? null`. */
+  export type Parameter = SqlValue | boolean | Sql;
 
   /**
    * A statement, or a fragment for another statement. Nothing happens until one of its methods is called.
@@ -112,7 +112,7 @@ declare module "replicator" {
     /** Separates parameters or fragments by commas, or by `separator`: `where id in (${sql.list(ids)})`. */
     list(parameters: readonly Parameter[], separator?: Sql): Sql;
     /** Makes a parameter of a value's JSON text. */
-    json(value: unknown): Sql;
+    json(value: NonNullable<unknown> | null): Sql;
     /**
      * Makes a statement or a fragment of a text, such as a query builder's, with a parameter for each `?` or `?1`.
      * No part of the text may come from a user, who could then read and change all tables.

@@ -114,7 +114,8 @@ impl Statement {
 
 pub(crate) fn parameter(value: &Value) -> Result<SqlValue> {
     let converted = match value.kind() {
-        Kind::Undefined | Kind::Null => Some(SqlValue::Null),
+        Kind::Undefined => return Err(reject_undefined()),
+        Kind::Null => Some(SqlValue::Null),
         Kind::Boolean(value) => Some(SqlValue::Integer(value.into())),
         // SQLite would store NaN as null.
         Kind::Number(number) if number.is_nan() => None,
@@ -134,6 +135,13 @@ pub(crate) fn parameter(value: &Value) -> Result<SqlValue> {
         };
         Thrown::type_error(format!("{} can't be a parameter of SQL: {advice}", faults::describe_value(value)))
     })
+}
+
+/// An omitted or misspelt field is `undefined`. Binding it as null would empty its column.
+fn reject_undefined() -> Thrown {
+    Thrown::type_error(
+        "undefined can't be a parameter of SQL: check the value's name, or write `?? null` if you mean null",
+    )
 }
 
 fn template(arguments: &Arguments<'_>) -> Result<Value> {
@@ -197,6 +205,9 @@ fn list(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 fn json(arguments: &Arguments<'_>) -> Result<Value> {
+    if arguments.get(0).kind() == Kind::Undefined {
+        return Err(reject_undefined());
+    }
     let parameters = vec![SqlValue::Text(encode::to_json(&Type::Json, arguments.get(0), "value")?)];
     Statement { text: "?".to_owned(), parameters, ..Statement::default() }.into_value()
 }
@@ -232,6 +243,7 @@ pub(crate) fn execute(
         if let Err(why) = statement.check_placeholders(prepared) {
             return Ok(Err(why));
         }
+        sql::record_forms(&statement.text, &statement.parameters, &[]);
         for (at, value) in statement.parameters.iter().enumerate() {
             prepared.raw_bind_parameter(at + 1, value)?;
         }

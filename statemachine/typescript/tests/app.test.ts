@@ -67,6 +67,10 @@ test("a fault undoes its request, and names the line", async () => {
     forgottenText: "has never run",
     text: "without parentheses",
     parameter: "can't be a parameter",
+    omitted: "undefined can't be a parameter",
+    omittedInList: "undefined can't be a parameter",
+    omittedInText: "undefined can't be a parameter",
+    omittedJson: "undefined can't be a parameter",
     rounded: "use t.bigint",
     awaited: "hasn't run",
     wrapped: "outer .cause: Error: inner",
@@ -87,6 +91,15 @@ test("time, randomness and the user come from the log", async () => {
   expect(new Date(first.now).toISOString()).toMatch(/^2031-05-06T07:08:09/);
   expect(first.random).not.toBe(second.random);
   expect([first.user, second.user]).toEqual([null, "account:Ann"]);
+});
+
+test("each query gets other random numbers", async () => {
+  const { roll } = start(app).anonymous;
+  expect(new Set([...(await roll()), ...(await roll())]).size).toBe(4);
+});
+
+test("a test's own statement takes no undefined", async () => {
+  await expect(start(app).sql`select ${undefined as never}`).rejects.toThrow("?? null");
 });
 
 test("timers run, repeat, are cancelled, and are undone by a refusal", async () => {

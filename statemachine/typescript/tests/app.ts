@@ -58,6 +58,10 @@ const faults = {
   forgottenText: () => void sql.unsafe("delete from note"),
   text: () => sql(["select 1"] as unknown as TemplateStringsArray).run(),
   parameter: () => sql`select ${new Date(0) as unknown as string}`.run(),
+  omitted: () => sql`select ${undefined as never}`.run(),
+  omittedInList: () => sql`select ${sql.list([1, undefined as never])}`.run(),
+  omittedInText: () => sql.unsafe("select ?, ?", Array(2)).run(),
+  omittedJson: () => sql`select ${sql.json(undefined as never)}`.run(),
   rounded: () => sql`select 9007199254740993 as n`.one({ n: t.int }),
   awaited: async () => await sql`select 1`,
   wrapped: () => Promise.reject(new Error("outer", { cause: new Error("inner") })),
@@ -106,7 +110,7 @@ export default service({
         cx.emit("items", Added, { name });
         try {
           return sql`insert into item (name, amount, tags, picture)
-            values (${name}, ${amount}, ${sql.json([name])}, ${picture}) returning *`.one(Item);
+            values (${name}, ${amount}, ${sql.json([name])}, ${picture ?? null}) returning *`.one(Item);
         } catch (error) {
           throw error instanceof SqlError && error.isConstraint ? new Refusal(`${name} exists`) : error;
         }
@@ -135,6 +139,7 @@ export default service({
       note(how);
       return (faults[how as keyof typeof faults]() ?? 0) as number;
     }),
+    roll: query({}, t.list(t.number), () => [Math.random(), sql`select random() >> 12`.one(t.int)]),
     nest: query({ levels: t.int }, t.int, (_, { levels }) => depth(levels)),
     world: request({}, t.object({ now: t.int, random: t.number, user: t.string.nullable() }), (cx) => ({
       now: Date.now(),

@@ -186,6 +186,7 @@ function watched(operation) {
 
 /** @type {(value: SqlValue | boolean) => Json} */
 function encodeValue(value) {
+  if (value === undefined) throw new TypeError("undefined can't be a parameter of SQL: write `?? null` if you mean null");
   if (value instanceof Uint8Array) return { blob: value.toHex() };
   if (value === Infinity || value === -Infinity) return { real: value > 0 ? "inf" : "-inf" };
   return typeof value === "boolean" ? Number(value) : value;
