@@ -170,14 +170,6 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
         let (word, _, kind) = finding_style(result.finding);
         json!({ "check": result.name, "result": word, "kind": kind, "message": result.message })
     });
-    let floats = report.floats.iter().map(|function| {
-        json!({
-            "function": function.index,
-            "name": function.name,
-            "byte": function.offset,
-            "operations": function.operations,
-        })
-    });
     let info = report.info.as_ref();
     let json = json!({
         "module": info.map(|info| info.description.as_str()),
@@ -187,7 +179,6 @@ fn print_report(report: &Report, format: Format) -> Result<(), Failure> {
         "nondeterministic": report.has(Finding::Nondeterministic),
         "dearest_call": report.costliest_call.as_ref().map(super::diff::costliest_json),
         "checks": checks.collect::<Vec<_>>(),
-        "floats": floats.collect::<Vec<_>>(),
     });
     let line = |result: &CheckResult| {
         let (word, colour, _) = finding_style(result.finding);

@@ -31,7 +31,7 @@ const LARGE_MEMORY_BYTES: u64 = 64 << 20;
 pub async fn check(module: Bytes, requests: u64, config: Bytes) -> Result<Report, Failure> {
     in_background(move || {
         let workload = Workload::Generated { requests, given: Vec::new(), config };
-        Ok(replicator_offline::check::check_without_floats(&module, &workload)?)
+        Ok(replicator_offline::check::check(&module, &workload, &mut |_| {})?)
     })
     .await
 }

@@ -21,7 +21,7 @@ use replicator_machine::{
 };
 use replicator_types::{LogIndex, ModuleHash, Position, User};
 
-use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, tables, variables};
+use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, statics, tables, variables};
 use crate::{
     CostliestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
     module_comparison::{Differences, copy},
@@ -71,8 +71,12 @@ pub(super) fn check(
             report.add("rollback", Finding::Nondeterministic, told);
         }
         run => {
-            let (mut first, others) = run?;
+            let (mut first, mut others) = run?;
             others.coverage.judge(&mut first, workload, report);
+            if let Some(fresh) = others.fresh.take() {
+                statics::check(interface, fresh, others.queries.iter(), report)?;
+            }
+            tables::check_forms(interface, || start_replay(history, others.hash, &others.modules), report)?;
             variables::check(first.machine(), || start_replay(history, others.hash, &others.modules), report)?;
             others.judge(&mut first, report);
             tables::check_statements(interface, first.machine(), report)?;
@@ -176,6 +180,8 @@ struct Comparison {
     elsewhere: Option<OtherMachine>,
     image: Option<OtherMachine>,
     restored: Option<OtherMachine>,
+    /// A state machine that has restored the final snapshot, and has executed nothing since.
+    fresh: Option<Machine>,
     /// The results of restoring a snapshot in the middle of the log and at its end.
     snapshots: Vec<RestoreOutcome>,
     coverage: Coverage,
@@ -204,6 +210,7 @@ impl Comparison {
             modules,
             image: None,
             restored: None,
+            fresh: None,
             snapshots: Vec::new(),
             coverage,
             queries: VecDeque::new(),
@@ -219,7 +226,7 @@ impl Comparison {
         }
         first.run(until, progress, |machine, position, applied| others.step(machine, position, applied))?;
         others.ask(first.machine())?;
-        others.snapshot(first.machine())?;
+        others.fresh = others.snapshot(first.machine())?;
         Ok((first, others))
     }
 

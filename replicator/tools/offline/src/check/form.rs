@@ -10,14 +10,14 @@ use replicator_machine::{
 };
 use wasmparser::{Parser, Payload};
 
-use super::{Finding, Report, floats, join_some};
+use super::{Finding, Report, join_some};
 
 /// Maximum number of names that a report message lists.
 const SHOWN: usize = 8;
 
 /// Adds the results of the static checks to `report`. Returns the compiled module, or `None` if a cluster would reject
 /// it.
-pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> Option<SharedModule> {
+pub(super) fn check(module: &Bytes, report: &mut Report) -> Option<SharedModule> {
     let found = ModuleNames::of(module);
     if let Some(found) = &found {
         imports(module, found, report);
@@ -51,9 +51,6 @@ pub(super) fn check(module: &Bytes, lists_floats: bool, report: &mut Report) -> 
             report.add("description", Finding::Ok, info.description.clone());
             report.info = Some(info);
         }
-    }
-    if lists_floats {
-        floats(module, report);
     }
     compiled.ok().filter(|_| !report.has(Finding::Refused))
 }
@@ -144,24 +141,6 @@ fn sizes(info: &ModuleInfo, report: &mut Report) {
         Ok(()) => report.add("limits", Finding::Ok, told),
         Err(error) => report.add("limits", Finding::Warn, format!("{told}; {error}")),
     }
-}
-
-fn floats(module: &Bytes, report: &mut Report) {
-    let floats = floats::functions(module);
-    if floats.is_empty() {
-        return report.add("floats", Finding::Ok, "no float arithmetic");
-    }
-    let told = format!(
-        "{} with float arithmetic: {}. Every replica rounds alike, and NaNs are made canonical; another build of the module may round otherwise: \
-         use integers where your own code keeps or compares a result. Floats in the SDK and in serde do no harm",
-        match floats.len() {
-            1 => "1 function".to_owned(),
-            many => format!("{many} functions"),
-        },
-        join_some(&floats, SHOWN)
-    );
-    report.add("floats", Finding::Warn, told);
-    report.floats = floats;
 }
 
 /// Removes "the module" from the start of a message, because the report is about the module anyway.

@@ -12,11 +12,11 @@
 
 mod coverage;
 mod dynamic;
-mod floats;
 mod form;
 mod generated_log;
 mod hazards;
 mod requests;
+mod statics;
 mod tables;
 mod typed;
 mod users;
@@ -33,7 +33,6 @@ use crate::{CostliestCall, History, OfflineError, Progress};
 
 pub(crate) use self::tables::{find_forced_backfills, find_risks, finish_backfills};
 pub use self::{
-    floats::FloatFunction,
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
     variables::{find_lost_variables, is_typescript},
 };
@@ -70,8 +69,6 @@ pub struct Report {
     pub info: Option<ModuleInfo>,
     /// How long it took to check, compile and describe the module.
     pub compile_time: Option<Duration>,
-    /// Functions that calculate with floats.
-    pub floats: Vec<FloatFunction>,
     /// The request that has used the most fuel.
     pub costliest_call: Option<CostliestCall>,
 }
@@ -115,28 +112,11 @@ pub enum Workload<'a> {
 /// # Errors
 /// If the given log can't be replayed.
 pub fn check(module: &Bytes, workload: &Workload<'_>, progress: Progress<'_>) -> Result<Report, OfflineError> {
-    run_checks(module, workload, true, progress)
-}
-
-/// Like [`check`], but skips the slow search for float arithmetic, which the libraries of every service contain.
-///
-/// # Errors
-/// If the given log can't be replayed.
-pub fn check_without_floats(module: &Bytes, workload: &Workload<'_>) -> Result<Report, OfflineError> {
-    run_checks(module, workload, false, &mut |_| {})
-}
-
-fn run_checks(
-    module: &Bytes,
-    workload: &Workload<'_>,
-    lists_floats: bool,
-    progress: Progress<'_>,
-) -> Result<Report, OfflineError> {
     let mut report = Report::default();
     // Ignore link errors here: the imports check reports them.
     let linked = crate::wasi::link(module).ok().flatten().map(Bytes::from);
     let module = linked.as_ref().unwrap_or(module);
-    let Some(compiled) = form::check(module, lists_floats, &mut report) else { return Ok(report) };
+    let Some(compiled) = form::check(module, &mut report) else { return Ok(report) };
     // If the module fails to describe its interface, treat the interface as empty.
     let interface = &compiled.interface().unwrap_or_default();
     if crate::has_outdated_sdk(&compiled.info().description, interface) {

@@ -48,9 +48,6 @@ pub(super) fn check<'h>(
         return Ok(());
     }
     let changes = watch(start_replay()?, machine.level())?;
-    // Drop the float warning: it lists functions of the TypeScript engine, not of the author's script.
-    report.results.retain(|result| result.name != "floats");
-    report.floats.clear();
     let [variables, packages] =
         [changes.variables, changes.packages].map(|names| join_some(&Vec::from_iter(names), NAMES_SHOWN));
     let (finding, mut text) = if !variables.is_empty() {

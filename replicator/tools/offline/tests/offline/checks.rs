@@ -72,7 +72,6 @@ fn good_module_passes_every_check() {
             "limits",
             "compile",
             "description",
-            "floats",
             "run",
             "twice",
             "image",
@@ -189,16 +188,6 @@ fn all_imports_and_missing_exports_are_named_together() {
         assert!(report.has(Finding::Refused), "{report:#?}");
         assert!(result(&report, "form").message.contains(word), "{report:#?}");
     }
-}
-
-#[test]
-fn functions_with_floats_are_named() {
-    let text = include_str!("hazards.wat").replace("{key}", "(i32.trunc_sat_f32_s (f32.sqrt (f32.const 4)))");
-    let module = wat::parse_str(text.replace("{snapshot}", "").replace("{restore}", "")).unwrap();
-    let report = checked(&module.into());
-    assert_eq!(wrong(&report), [("floats", Finding::Warn)], "{report:#?}");
-    assert_eq!(report.floats[0].name.as_deref(), Some("key"));
-    assert!(result(&report, "floats").message.contains("key (1 at byte 0x"), "{report:#?}");
 }
 
 #[test]
