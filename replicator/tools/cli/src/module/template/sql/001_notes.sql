@@ -3,5 +3,5 @@
 create table notes (
   id integer primary key,
   text text not null unique,
-  written_at text not null default current_timestamp
+  written_at integer not null -- a `Time`: milliseconds since 1970
 ) strict;
