@@ -8,6 +8,7 @@
 mod accounts;
 mod backup;
 mod chat;
+mod crates;
 mod languages;
 mod operations;
 mod routes;
