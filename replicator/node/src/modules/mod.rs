@@ -71,7 +71,8 @@ pub enum StoreModuleError {
     #[error("the module is refused: {0}")]
     Refused(replicator_machine::LoadError),
     #[error(
-        "the module has more than {MODULE_BYTES_MAX} bytes, the most that is taken; strip it, and build it for size"
+        "the module has more than {MODULE_BYTES_MAX} bytes, the most that is taken; strip it, and build it for size. {}",
+        replicator_machine::load::DEBUG_ADVICE
     )]
     TooLarge,
     /// The uploaded bytes don't match the hash that the client declared.
