@@ -87,8 +87,10 @@ pub struct Context {
     /// The request's sequence number in its session, from 1. For a timer, its ordinal within the log entry, from 1. 0
     /// for all other calls, and for requests without a session.
     pub sequence: u64,
-    /// Random bytes that are the same on every replica. All zeros for a query. Calls with the same `index` have the
+    /// Random bytes that are the same on every replica. Calls with the same `index` have the
     /// same bytes, so mix in `kind` and `session` if such calls must differ.
+    ///
+    /// A query gets new bytes from the node that answers it, or zeros in a replay and from a node of 0.8.
     pub seed: [u8; 16],
     pub(crate) user: Option<UserName>,
 }

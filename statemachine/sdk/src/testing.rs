@@ -60,6 +60,8 @@ pub struct Harness<M> {
     sequences: BTreeMap<SessionId, u64>,
     /// The user of each session. Sessions not listed are anonymous.
     users: BTreeMap<SessionId, UserName>,
+    /// Number of queries so far, from which the next query's seed is derived.
+    queries: u64,
     /// How many sessions were opened so far.
     opened: u64,
     /// The first four bytes of new session ids.
@@ -221,6 +223,7 @@ impl<M: StateMachine> Harness<M> {
             index: 0,
             sequences: BTreeMap::new(),
             users: BTreeMap::new(),
+            queries: 0,
             opened: 0,
             lineage: 0x5e5e_5e5e,
             fetches: Vec::new(),
@@ -376,9 +379,14 @@ impl<M: StateMachine> Harness<M> {
 
     /// Executes a query in a session. A session id of zeros stands for no session.
     pub fn query(&mut self, session: SessionId, request: &[u8]) -> Outcome {
+        self.queries += 1;
+        self.query_with_seed(session, request, seed_of(!(self.index << 32 | self.queries)))
+    }
+
+    fn query_with_seed(&mut self, session: SessionId, request: &[u8], seed: [u8; 16]) -> Outcome {
         let (index, time_us) = (self.index, self.time_us);
         let (kind, user) = (Call::Request.into(), self.user_of(Call::Request, session));
-        let context = Context { kind, index, session, time_us, sequence: 0, seed: [0; 16], user };
+        let context = Context { kind, index, session, time_us, sequence: 0, seed, user };
         let len = self.write_input(Call::Request, &context, request);
         let mut fetches = Vec::new();
         let list = self.guest.query(len);
@@ -415,9 +423,7 @@ impl<M: StateMachine> Harness<M> {
 
     /// Builds the context for the current log entry, and passes it to [`Self::apply`].
     fn call(&mut self, call: Call, session: SessionId, sequence: u64, request: &[u8]) -> Result<Outcome, Refused> {
-        let mut seed = [0; 16];
-        seed[..8].copy_from_slice(&self.index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
-        seed[8..].copy_from_slice(&self.index.wrapping_mul(0xbf58_476d_1ce4_e5b9).to_le_bytes());
+        let seed = seed_of(self.index);
         let (index, time_us, user) = (self.index, self.time_us, self.user_of(call, session));
         let context = Context { kind: call.into(), index, session, time_us, sequence, seed, user };
         self.apply(call, &context, request)
@@ -472,6 +478,14 @@ fn print_line(line: &[u8]) -> String {
     let line = str::from_utf8(line).expect("log lines are UTF-8");
     println!("log: {line}");
     line.to_owned()
+}
+
+/// Spreads the bits of `number` over a seed.
+fn seed_of(number: u64) -> [u8; 16] {
+    let mut seed = [0; 16];
+    seed[..8].copy_from_slice(&number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes());
+    seed[8..].copy_from_slice(&number.wrapping_mul(0xbf58_476d_1ce4_e5b9).to_le_bytes());
+    seed
 }
 
 /// Creates a guest with this configuration, and restores the snapshot if there is one.

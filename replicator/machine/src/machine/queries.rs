@@ -1,7 +1,7 @@
 //! Runs read-only queries: brief ones in place, long ones detached on another thread.
 //!
 //! The module sees the query's user and session (0 if there is none), the applied position, the log time, sequence
-//! number 0 and an all-zero seed. The caller must check that the session is open ([`Machine::has_session`]).
+//! number 0 and the caller's seed. The caller must check that the session is open ([`Machine::has_session`]).
 //!
 //! A query never halts the state machine: a host failure is reported as a trap.
 
@@ -21,7 +21,7 @@ pub struct BriefQueries<'a> {
 }
 
 impl BriefQueries<'_> {
-    /// Runs a query like [`Machine::query_as`], at the time `max(log time, earliest_us)`.
+    /// Runs a query like [`Machine::query_with_seed`], at the time `max(log time, earliest_us)`.
     ///
     /// Returns `None` if the query exceeds the fuel budget for brief queries, or a helper thread's stack or memory. The
     /// caller can then restart it with [`Machine::detach_query`].
@@ -31,8 +31,9 @@ impl BriefQueries<'_> {
         session: Option<SessionId>,
         request: &[u8],
         earliest_us: i64,
+        seed: Seed,
     ) -> Option<QueryOutcome> {
-        match self.terms.admit(session, request, earliest_us) {
+        match self.terms.admit(session, request, earliest_us, seed) {
             Ok(context) => self.runner.query(&context, user, request, self.fuel),
             Err(refusal) => Some(QueryOutcome::Refused(refusal)),
         }
@@ -47,18 +48,24 @@ struct QueryTerms {
 }
 
 impl QueryTerms {
-    fn admit(&self, session: Option<SessionId>, request: &[u8], earliest_us: i64) -> Result<Context, RequestRefusal> {
+    fn admit(
+        &self,
+        session: Option<SessionId>,
+        request: &[u8],
+        earliest_us: i64,
+        seed: Seed,
+    ) -> Result<Context, RequestRefusal> {
         let (bytes, max) = (request.len() as u64, self.request_bytes_max);
         if bytes > max {
             return Err(RequestRefusal::TooLarge { bytes, max });
         }
         let (client, time_us) = (session.unwrap_or_default(), self.context.time_us.max(earliest_us));
-        Ok(Context { client, time_us, ..self.context })
+        Ok(Context { client, time_us, seed, ..self.context })
     }
 }
 
 impl Machine {
-    /// Runs a read-only query on the state at [`Machine::applied`].
+    /// Runs a read-only query on the state at [`Machine::applied`]. Its seed is all zeros, so the result is repeatable.
     ///
     /// # Errors
     /// If the machine has halted.
@@ -68,8 +75,22 @@ impl Machine {
         session: Option<SessionId>,
         request: &[u8],
     ) -> Result<QueryOutcome, Halt> {
+        self.query_with_seed(user, session, request, Seed::default())
+    }
+
+    /// Like [`Machine::query_as`], with a `seed` for the query's random numbers.
+    ///
+    /// # Errors
+    /// If the machine has halted.
+    pub fn query_with_seed(
+        &mut self,
+        user: Option<&User>,
+        session: Option<SessionId>,
+        request: &[u8],
+        seed: Seed,
+    ) -> Result<QueryOutcome, Halt> {
         self.check_not_halted()?;
-        Ok(match self.admit_query(session, request, i64::MIN) {
+        Ok(match self.admit_query(session, request, i64::MIN, seed) {
             Ok((application, context)) => application.query(&context, user, request),
             Err(refusal) => QueryOutcome::Refused(refusal),
         })
@@ -109,9 +130,10 @@ impl Machine {
         session: Option<SessionId>,
         request: &[u8],
         earliest_us: i64,
+        seed: Seed,
     ) -> Result<DetachedQuery, Halt> {
         self.check_not_halted()?;
-        Ok(match self.admit_query(session, request, earliest_us) {
+        Ok(match self.admit_query(session, request, earliest_us, seed) {
             Ok((application, context)) => application.detach_query(&context, user, request),
             Err(refusal) => DetachedQuery::failed(QueryOutcome::Refused(refusal)),
         })
@@ -135,9 +157,10 @@ impl Machine {
         session: Option<SessionId>,
         request: &[u8],
         earliest_us: i64,
+        seed: Seed,
     ) -> Result<(&mut Application, Context), RequestRefusal> {
         let (application, terms) = self.query_terms()?;
-        Ok((application, terms.admit(session, request, earliest_us)?))
+        Ok((application, terms.admit(session, request, earliest_us, seed)?))
     }
 
     fn query_terms(&mut self) -> Result<(&mut Application, QueryTerms), RequestRefusal> {

@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use replicator_machine::{
     Command, DetachedQuery, Limits, Machine, Outcome, QueryOutcome, RequestResult, TrapKind, bench::ImitatedHost,
 };
+use replicator_types::Seed;
 
 use crate::harness::*;
 
@@ -81,7 +82,7 @@ fn result_of(outcome: QueryOutcome) -> RequestResult {
 }
 
 fn detach(node: &mut Node, query: Write) -> DetachedQuery {
-    node.machine.detach_query(None, None, &query.encode(), 0).expect("the node goes on")
+    node.machine.detach_query(None, None, &query.encode(), 0, Seed::default()).expect("the node goes on")
 }
 
 /// Most addresses are at the end of a page, and some values change nothing.
@@ -154,7 +155,8 @@ fn check_steps(steps: &[Step]) {
                     let memory = &memory;
                     scope.spawn(move || {
                         for _ in 0..2 {
-                            let outcome = queries.query(None, None, &write.encode(), 0).expect("it is brief");
+                            let outcome =
+                                queries.query(None, None, &write.encode(), 0, Seed::default()).expect("it is brief");
                             check_result(&result_of(outcome), write, memory);
                         }
                     });
@@ -239,11 +241,11 @@ fn only_a_query_that_may_use_more_fuel_counts_as_long() {
         let whole = node.machine.query(None, b"l").unwrap();
         assert!(matches!(result_of(whole.clone()), RequestResult::Trap(trap) if trap.kind == TrapKind::OutOfFuel));
         assert_eq!(
-            node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"l", 0),
+            node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"l", 0, Seed::default()),
             (!is_long).then(|| whole.clone())
         );
-        assert_eq!(outcome_of(node.machine.detach_query(None, None, b"l", 0).unwrap()), whole);
-        let brief = node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"c", 0);
+        assert_eq!(outcome_of(node.machine.detach_query(None, None, b"l", 0, Seed::default()).unwrap()), whole);
+        let brief = node.machine.brief_queries(1).unwrap().unwrap()[0].query(None, None, b"c", 0, Seed::default());
         assert_eq!(brief.map(result_of), Some(RequestResult::Reply(vec![0; 8].into())), "the attempt has no effect");
     }
 }

@@ -50,7 +50,11 @@ fn nest(node: &mut Node, depth: u32) -> Result<u64, TrapKind> {
     let (mut client, request) = (node.open(), depth.to_le_bytes());
     let Outcome::Executed { result, .. } = node.send(&mut client, &request).outcome else { panic!("not executed") };
     assert_eq!(node.query(&request), result);
-    let detached = outcome_of(node.machine.detach_query(None, None, &request, 0).expect("the node goes on"));
+    let detached = outcome_of(
+        node.machine
+            .detach_query(None, None, &request, 0, replicator_types::Seed::default())
+            .expect("the node goes on"),
+    );
     assert!(matches!(&detached, QueryOutcome::Answered { result: same, .. } if *same == result), "{detached:?}");
     depth_of(result)
 }

@@ -13,6 +13,7 @@ use std::{
 use replicator_environment::{Panicked, catch_panic};
 use replicator_machine::{BriefQueries, Halt, QueryOutcome, RequestRefusal};
 use replicator_scheduler::{CallerId, GROUP_TIME};
+use replicator_types::Seed;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -31,6 +32,8 @@ const OUTPUT_SHARE: usize = 16;
 pub(super) struct QueryGroup {
     pub(super) turn: Turn,
     pub(super) reads: Vec<QueryRequest>,
+    /// The seed for the random numbers of each of `reads`.
+    pub(super) seeds: Vec<Seed>,
     pub(super) time: QueryTime,
     /// Receives the results for a prefix of `reads`. The prefix ends with the batch, or before a query that needs a
     /// fresher `time`, so it may be empty.
@@ -119,8 +122,10 @@ impl ApplyLoop {
     /// Evaluates a prefix of the groups' queries: at least one, and more until the time `end` or the output limit. A
     /// panic fails only one query, because otherwise a client could crash every node in turn.
     fn evaluate_all(&mut self, groups: &[QueryGroup], end: Instant) -> Result<Vec<(Attempt, Duration)>, Halt> {
-        let reads = groups.iter().flat_map(|group| group.reads.iter().map(|read| (read, group.time)));
-        let reads: Vec<_> = reads.map(|(read, time)| (read, time, self.is_session_expired(read))).collect();
+        let reads = groups
+            .iter()
+            .flat_map(|group| group.reads.iter().zip(&group.seeds).map(|(read, seed)| (read, *seed, group.time)));
+        let reads: Vec<_> = reads.map(|(read, seed, time)| (read, seed, time, self.is_session_expired(read))).collect();
         let only_first = |outcome| Ok(vec![(Attempt::Answered(outcome), Duration::ZERO)]);
         let output_bytes = AtomicUsize::new(0);
         let output_bytes_max = OUTPUT_BYTES_MAX.min(self.client_memory.max() / OUTPUT_SHARE);
@@ -132,11 +137,11 @@ impl ApplyLoop {
                 Err(outcome) => return only_first(Ok(outcome)),
             };
             self.planner.record_threads(threads, workers.len());
-            Ok(self.helpers.share(workers, &reads, goes_on, |queries, &(read, time, is_expired)| {
+            Ok(self.helpers.share(workers, &reads, goes_on, |queries, &(read, seed, time, is_expired)| {
                 if is_expired {
                     return Attempt::Answered(Ok(QueryOutcome::Refused(RequestRefusal::SessionExpired)));
                 }
-                let attempt = catch_panic(|| evaluate(queries, read, time));
+                let attempt = catch_panic(|| evaluate(queries, read, seed, time));
                 output_bytes.fetch_add(attempt.as_ref().map_or(0, Attempt::output_bytes), Relaxed);
                 attempt.unwrap_or_else(|panicked| Attempt::Answered(Err(panicked)))
             }))
@@ -174,9 +179,9 @@ impl ApplyLoop {
     }
 }
 
-fn evaluate(queries: &mut BriefQueries<'_>, query: &QueryRequest, time: QueryTime) -> Attempt {
+fn evaluate(queries: &mut BriefQueries<'_>, query: &QueryRequest, seed: Seed, time: QueryTime) -> Attempt {
     let QueryRequest { session, user, request } = query;
-    let mut evaluate_at = |time_us| queries.query(user.as_ref(), *session, request, time_us);
+    let mut evaluate_at = |time_us| queries.query(user.as_ref(), *session, request, time_us, seed);
     let Some(outcome) = evaluate_at(time.earliest_us) else { return Attempt::Long };
     if let (Some(now_us), QueryOutcome::Answered { is_timeless: false, .. }) = (time.compare_at_us, &outcome)
         && evaluate_at(now_us).as_ref() != Some(&outcome)

@@ -12,7 +12,7 @@ use replicator_machine::{
     CallLog, DetachedQuery, Halt, Push, QueryOutcome, RequestRefusal, RequestResult, StatePart, Trap, TrapKind,
 };
 use replicator_scheduler::CallerId;
-use replicator_types::{LogIndex, SessionId, User};
+use replicator_types::{LogIndex, Seed, SessionId, User};
 use tokio::sync::oneshot;
 
 use super::{ApplyHandle, ApplyLoop, Turn, batches::QueryGroup};
@@ -86,8 +86,8 @@ pub(super) enum QueryWork {
 }
 
 pub(super) enum LongQueryWork {
-    /// Prepares a long query for another thread, with its [`QueryTime::earliest_us`].
-    Detach(QueryRequest, i64, oneshot::Sender<Detached>),
+    /// Prepares a long query for another thread, with its [`QueryTime::earliest_us`] and its seed.
+    Detach(QueryRequest, i64, Seed, oneshot::Sender<Detached>),
     /// Delivers the outcome of a detached query. The `Duration` is the query's CPU time.
     Finish(QueryOrigin, Result<QueryOutcome, Panicked>, Duration, oneshot::Sender<EvaluatedQuery>),
 }
@@ -101,9 +101,10 @@ impl ApplyHandle {
         &self,
         turn: Turn,
         reads: Vec<QueryRequest>,
+        seeds: Vec<Seed>,
         time: QueryTime,
     ) -> Option<Vec<Option<EvaluatedQuery>>> {
-        self.ask_for_queries(turn, |reply| QueryWork::Answer(QueryGroup { turn, reads, time, reply })).await
+        self.ask_for_queries(turn, |reply| QueryWork::Answer(QueryGroup { turn, reads, seeds, time, reply })).await
     }
 
     pub(crate) async fn detach_query(
@@ -111,9 +112,10 @@ impl ApplyHandle {
         caller: CallerId,
         read: QueryRequest,
         earliest_us: i64,
+        seed: Seed,
     ) -> Option<Detached> {
         self.ask_for_queries(Turn::Granted(caller), |reply| {
-            QueryWork::Long(LongQueryWork::Detach(read, earliest_us, reply))
+            QueryWork::Long(LongQueryWork::Detach(read, earliest_us, seed, reply))
         })
         .await
     }
@@ -144,9 +146,9 @@ impl ApplyLoop {
     pub(super) fn serve_long_query(&mut self, work: LongQueryWork) -> Result<(), Halt> {
         match work {
             LongQueryWork::Detach(.., reply) if reply.is_closed() => {}
-            LongQueryWork::Detach(read, earliest_us, reply) => {
+            LongQueryWork::Detach(read, earliest_us, seed, reply) => {
                 let detached =
-                    self.detach(&read, earliest_us).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
+                    self.detach(&read, earliest_us, seed).inspect_err(|halt| self.publish_halt(halt.to_string()))?;
                 let _ = reply.send(detached);
             }
             LongQueryWork::Finish(origin, ..) if origin.machine.strong_count() == 0 => {}
@@ -160,14 +162,14 @@ impl ApplyLoop {
         Ok(())
     }
 
-    fn detach(&mut self, query: &QueryRequest, earliest_us: i64) -> Result<Detached, Halt> {
+    fn detach(&mut self, query: &QueryRequest, earliest_us: i64, seed: Seed) -> Result<Detached, Halt> {
         let QueryRequest { session, user, request } = query;
         if self.is_session_expired(query) {
             return Ok(Err(RequestRefusal::SessionExpired.into()));
         }
         let origin =
             QueryOrigin { query: query.clone(), index: self.applied_index(), machine: self.machine.lifetime() };
-        match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request, earliest_us)) {
+        match catch_panic(|| self.machine.detach_query(user.as_ref(), *session, request, earliest_us, seed)) {
             Ok(detached) => Ok(Ok((detached?, origin))),
             Err(panicked) => {
                 self.machine.drop_query_instance();

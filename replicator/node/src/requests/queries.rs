@@ -20,6 +20,7 @@ use futures::future::join_all;
 use replicator_environment::contain_panics;
 use replicator_machine::RequestRefusal;
 use replicator_scheduler::CallerId;
+use replicator_types::Seed;
 use tokio::sync::oneshot;
 
 use self::{pool::QueryPool, time::QueryClock};
@@ -125,7 +126,7 @@ impl Reads {
             {
                 return answered;
             }
-            Box::pin(self.answer_long(caller, &read, true, deadline)).await.result
+            Box::pin(self.answer_long(caller, &read, self.draw_seed(), true, deadline)).await.result
         };
         tokio::select! {
             biased;
@@ -161,7 +162,8 @@ impl Reads {
     async fn answer(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
         let answers = self.answer_brief(caller, reads, deadline).await;
         let long = reads.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
-        let long: Vec<_> = long.map(|(read, _)| self.answer_long(caller, read, true, deadline)).collect();
+        let long: Vec<_> =
+            long.map(|(read, _)| self.answer_long(caller, read, self.draw_seed(), true, deadline)).collect();
         let mut long = join_all(long).await.into_iter().map(|evaluated| evaluated.result);
         answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
     }
@@ -191,11 +193,16 @@ impl Reads {
         reads: Vec<QueryRequest>,
         deadline: Instant,
     ) -> Vec<Option<QueryAnswer>> {
-        let count = reads.len();
-        match self.send_to_machine(Turn::Awaited(caller), reads, deadline).await {
+        let (count, seeds) = (reads.len(), reads.iter().map(|_| self.draw_seed()).collect());
+        match self.send_to_machine(Turn::Awaited(caller), reads, seeds, deadline).await {
             Ok(answered) => answered.into_iter().map(|answered| Some(answered?.result)).collect(),
             Err(error) => vec![Some(Err(error)); count],
         }
+    }
+
+    /// Returns a new seed for a query's random numbers.
+    pub(super) fn draw_seed(&self) -> Seed {
+        Seed(self.requests.environment.random())
     }
 
     /// Like [`Self::answer_first`], but returns each query's metadata too, such as its duration.
@@ -203,14 +210,17 @@ impl Reads {
         &self,
         turn: Turn,
         reads: Vec<QueryRequest>,
+        seeds: Vec<Seed>,
         deadline: Instant,
     ) -> Result<Vec<Option<EvaluatedQuery>>, NodeError> {
         self.requests.running_replica()?;
         let counted = &self.requests.count_queries(&reads);
-        let send = |reads, time| async move {
-            let answered =
-                tokio::time::timeout_at(deadline.into(), self.requests.applier.answer_brief_queries(turn, reads, time))
-                    .await;
+        let send = |reads, seeds, time| async move {
+            let answered = tokio::time::timeout_at(
+                deadline.into(),
+                self.requests.applier.answer_brief_queries(turn, reads, seeds, time),
+            )
+            .await;
             answered
                 .ok()
                 .flatten()
@@ -219,13 +229,13 @@ impl Reads {
         };
         let mut time = self.query_time(self.requests.clocks.estimate());
         if time.compare_at_us.is_some() {
-            let answers = send(reads.clone(), time).await?;
+            let answers = send(reads.clone(), seeds.clone(), time).await?;
             if !answers.is_empty() || reads.is_empty() {
                 return Ok(answers);
             }
             // The first query's result depends on the log's time, which is stale. Advance the time, and retry.
             time = Box::pin(self.advance_query_time(deadline)).await;
         }
-        send(reads, time).await
+        send(reads, seeds, time).await
     }
 }

@@ -44,7 +44,8 @@ impl<M: StateMachine> Harness<M> {
         if name == "query" {
             let nobody = SessionId::default();
             self.users.extend(context.user.map(|user| (nobody, user)));
-            let reply = self.query(nobody, &request).reply().to_vec();
+            // `replay` has recorded the answer with a seed of zeros.
+            let reply = self.query_with_seed(nobody, &request, [0; 16]).reply().to_vec();
             self.users.remove(&nobody);
             return reply;
         }

@@ -5,6 +5,8 @@
 //! result depends on the user. Expensive queries are re-evaluated less often, so that most of the state machine's time
 //! remains for requests. A slow client may miss intermediate results, but never the latest.
 //!
+//! A query keeps one seed for its random numbers while it has watchers. Otherwise each evaluation would change its result.
+//!
 //! While the log's time is stale, queries that may read the time are re-evaluated periodically.
 //!
 //! A new watcher's first result comes from an evaluation that doesn't wake existing watchers, so their update rate is
@@ -29,7 +31,7 @@ use std::{
 use futures::{FutureExt as _, future::OptionFuture};
 use replicator_environment::contain_panics;
 use replicator_scheduler::{CallerId, LIVE_INTERVAL_MIN, LiveId};
-use replicator_types::LogIndex;
+use replicator_types::{LogIndex, Seed};
 use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::watcher::{LiveQuery, LiveResult, ResultTag};
@@ -220,7 +222,8 @@ impl Reads {
         // it.
         let is_update = group.is_update;
         let turn = if is_update { Turn::Granted(CallerId::SHARED) } else { Turn::Awaited(CallerId::SHARED) };
-        let results = match self.send_to_machine(turn, group.queries.clone(), Instant::now() + BUSY_MAX).await {
+        let seeds = group.queries.iter().map(|query| self.live_seed(query)).collect();
+        let results = match self.send_to_machine(turn, group.queries.clone(), seeds, Instant::now() + BUSY_MAX).await {
             Ok(results) => results,
             Err(_) => {
                 self.requests.running_replica()?;
@@ -243,14 +246,19 @@ impl Reads {
         Ok(())
     }
 
+    fn live_seed(&self, query: &QueryRequest) -> Seed {
+        self.live.queries().seed(query, || self.draw_seed())
+    }
+
     /// Evaluates a long query, and cancels it if its watchers leave. Ends their streams if this node can no longer
     /// serve clients. The evaluation restarts when a second caller watches the query, because it may be queued behind
     /// the first caller's other long queries.
     async fn evaluate_long(self: Arc<Self>, evaluation: LongEvaluation) {
         let LongEvaluation { id, mut caller, query, may_read_time } = evaluation;
+        let seed = self.live_seed(&query);
         let evaluate = async |caller| {
             loop {
-                let evaluated = self.answer_long(caller, &query, may_read_time, Instant::now() + LONG_MAX).await;
+                let evaluated = self.answer_long(caller, &query, seed, may_read_time, Instant::now() + LONG_MAX).await;
                 self.requests.running_replica().ok()?;
                 if !matches!(evaluated.result, Err(NodeError::NotReady(_))) {
                     self.live.queries().publish_long(id, evaluated, Instant::now());

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use replicator_scheduler::{CallerId, LiveId, LiveQueue};
-use replicator_types::LogIndex;
+use replicator_types::{LogIndex, Seed};
 use tokio::sync::{oneshot, watch};
 
 use super::{
@@ -197,6 +197,14 @@ impl Queries {
         self.turns.watch(id, caller);
         self.shrink();
         id
+    }
+
+    /// Returns the seed of `query`. Calls `draw` for the first evaluation, or if the query has been removed.
+    pub(super) fn seed(&mut self, query: &QueryRequest, draw: impl FnOnce() -> Seed) -> Seed {
+        match self.ids.get(query).and_then(|id| self.watched.get_mut(id)) {
+            Some(watched) => *watched.seed.get_or_insert_with(draw),
+            None => draw(),
+        }
     }
 
     /// Removes a watcher, and its query if no other watcher remains. Returns true if the table is now empty.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use replicator_machine::StatePart;
-use replicator_types::LogIndex;
+use replicator_types::{LogIndex, Seed};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{oneshot, watch};
 
@@ -31,6 +31,8 @@ pub(super) struct Newcomer {
 /// A query with at least one watcher.
 pub(super) struct Watched {
     pub(super) query: QueryRequest,
+    /// The seed for the query's random numbers. None until the first evaluation.
+    pub(super) seed: Option<Seed>,
     pub(super) watchers: usize,
     /// The latest result for all watchers. None until the first evaluation.
     pub(super) result: watch::Sender<Option<LiveResult>>,
@@ -55,6 +57,7 @@ impl Watched {
     pub(super) fn new(query: QueryRequest) -> Self {
         Self {
             query,
+            seed: None,
             watchers: 0,
             result: watch::Sender::new(None),
             is_behind: false,

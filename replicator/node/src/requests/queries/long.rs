@@ -11,6 +11,7 @@ use std::{
 
 use replicator_machine::QueryEnd;
 use replicator_scheduler::CallerId;
+use replicator_types::Seed;
 use tokio::time::timeout_at;
 
 use super::pool::{Finished, Slot};
@@ -46,10 +47,11 @@ impl Reads {
         &self,
         caller: CallerId,
         read: &QueryRequest,
+        seed: Seed,
         may_read_time: bool,
         deadline: Instant,
     ) -> EvaluatedQuery {
-        let answered = self.repeat_long(caller, read, may_read_time, deadline).await;
+        let answered = self.repeat_long(caller, read, seed, may_read_time, deadline).await;
         answered.unwrap_or_else(|error| EvaluatedQuery::failed(error, Duration::ZERO))
     }
 
@@ -58,13 +60,14 @@ impl Reads {
         &self,
         first_caller: CallerId,
         read: &QueryRequest,
+        seed: Seed,
         may_read_time: bool,
         deadline: Instant,
     ) -> Result<EvaluatedQuery, NodeError> {
         let (counted, mut backoff) = (self.requests.count_queries(slice::from_ref(read)), BACKOFF_MIN);
         let (mut caller, mut too_large_at) = (first_caller, Vec::new());
         loop {
-            let run = |slot| self.run_long(slot, read, &counted, may_read_time, deadline);
+            let run = |slot| self.run_long(slot, read, seed, &counted, may_read_time, deadline);
             let trial = async { run(self.query_pool.trial(caller, counted.method()).await?).await.ok() };
             let (origin, (end, took)) = tokio::select! {
                 biased;
@@ -95,6 +98,7 @@ impl Reads {
         &self,
         slot: Slot,
         read: &QueryRequest,
+        seed: Seed,
         counted: &CountedQueries,
         may_read_time: bool,
         deadline: Instant,
@@ -105,8 +109,10 @@ impl Reads {
         } else {
             self.query_time(self.requests.clocks.estimate())
         };
-        let detached =
-            timeout_at(deadline.into(), self.requests.applier.detach_query(caller, read.clone(), time.earliest_us));
+        let detached = timeout_at(
+            deadline.into(),
+            self.requests.applier.detach_query(caller, read.clone(), time.earliest_us, seed),
+        );
         let (query, origin) = detached.await.ok().flatten().ok_or_else(|| self.requests.why_no_answer())??;
 
         let running = self.query_pool.run(query, slot, counted.start(), &*self.requests.environment.threads);

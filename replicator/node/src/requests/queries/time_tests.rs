@@ -95,7 +95,7 @@ async fn long_and_live_queries_follow_the_time_with_or_without_a_log() {
     let Node { reads, requests, .. } = &*cluster.node;
     for can_write in [true, false] {
         let now_us = cluster.pass_time();
-        let long = reads.answer_long(CallerId::default(), &query("h"), true, soon()).await;
+        let long = reads.answer_long(CallerId::default(), &query("h"), reads.draw_seed(), true, soon()).await;
         assert_eq!(time_in(&long.result.expect("it serves").0), now_us);
 
         let mut live =
@@ -116,4 +116,24 @@ async fn long_and_live_queries_follow_the_time_with_or_without_a_log() {
 
     cluster.clock.0.fetch_sub(4_000_000, Ordering::Relaxed);
     assert_eq!(time_in(&cluster.ask("h").await.0), cluster.clock.now_us(), "the clock was corrected");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_query_has_a_new_seed_and_a_live_query_keeps_its_seed() {
+    let cluster = IdleCluster::new().await;
+    let reads = &cluster.node.reads;
+    let seed_in = |header: &[u8]| header[48..64].to_vec();
+    let answers = reads.query(CallerId::default(), &["h", "h"].map(query), soon()).await;
+    let mut seeds = Vec::from_iter(answers.into_iter().map(|answer| seed_in(&answer.expect("it serves").0)));
+
+    let mut live =
+        reads.watch(CallerId::default(), vec![(query("h"), None)], soon()).await.expect("it serves").remove(0);
+    let mut next = async || {
+        let result = timeout_at(soon().into(), live.next()).await.expect("the result follows the time");
+        seed_in(&result.expect("the node runs").reply.expect("a reply"))
+    };
+    seeds.push(next().await);
+    cluster.pass_time();
+    assert_eq!(next().await, seeds[2]);
+    assert_eq!(std::collections::BTreeSet::from_iter(&seeds).len(), 3, "{seeds:?}");
 }

@@ -64,6 +64,8 @@ pub(super) struct Service {
     pub(super) logs: Vec<String>,
     /// How many of `logs` the test has read.
     logs_read: usize,
+    /// Number of queries so far, from which the next query's seed is derived.
+    queries: u64,
     /// The number of HTTP requests so far, which seeds their random texts.
     pub(super) http_requests: u64,
 }
@@ -101,6 +103,7 @@ impl Service {
             events: Vec::new(),
             logs: Vec::new(),
             logs_read: 0,
+            queries: 0,
             http_requests: 0,
         };
         let genesis = Genesis {
@@ -208,7 +211,9 @@ impl Service {
     }
 
     fn query(&mut self, user: Option<User>, session: Option<SessionId>, body: &[u8]) -> Result<Vec<u8>> {
-        match self.machine.query_as(user.as_ref(), session, body)? {
+        self.queries += 1;
+        let hash = load::hash(&self.queries.to_be_bytes()).0;
+        match self.machine.query_with_seed(user.as_ref(), session, body, Seed(std::array::from_fn(|at| hash[at])))? {
             QueryOutcome::Refused(refusal) => Err(refusal.into()),
             QueryOutcome::Answered { result, pushes, logs, .. } => {
                 self.keep(pushes, logs);
