@@ -436,8 +436,10 @@ declare module "replicator" {
     web?: string;
     /** Runs after the migrations. Its rows count only in a new cluster. An exception refuses the configuration. */
     init?: () => void;
-    /** Decides whether `cx.user` may subscribe to a topic. Default: everybody may. */
+    /** Decides whether `cx.user` may subscribe to a topic. A service with `events` needs it. */
     topics?: (cx: QueryContext, topic: string) => Returned<boolean>;
+    /** The arguments of requests, and fields in them, that are called like passwords but may be logged: "METHOD.NAME". */
+    fitForLog?: string[];
     /** Admits `cx.user` at each login with a provider, and for its bearer tokens. It may refuse, or return `readOnly`. */
     loggedIn?: (cx: Context, profile: Profile) => void;
     connected?: (cx: Context) => void;
