@@ -241,7 +241,18 @@ declare module "replicator" {
   }
 
   /** Declares a timer. A `Refusal` undoes and ends it. After another exception, it is tried again later. */
-  export function timer<F extends Fields>(args: F, run: (cx: Context, args: Shape<F>) => void): Timer<Shape<F>>;
+  export function timer<F extends Fields>(
+    args: F,
+    run: (cx: Context, args: Shape<F>) => void,
+  ): Timer<Shape<F>> & ([keyof F] extends [never] ? Schedulable<Timer<Shape<F>>> : unknown);
+
+  /** A timer without arguments can have a schedule in the code. Each activation sets, changes or ends it. */
+  export interface Schedulable<T> {
+    /** Runs the timer by the calendar, such as `Mon-Fri 09:00 Europe/Berlin`. */
+    at(schedule: string): T;
+    /** Runs the timer in every period. */
+    every(periodMs: number): T;
+  }
 
   /** Declares the timer that gets the answer to `cx.fetch`. */
   export function onAnswer<F extends Fields>(
