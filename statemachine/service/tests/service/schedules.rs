@@ -85,13 +85,13 @@ version!(restless, timer(every = Duration::ZERO));
 fn rings<S: Service>(bell: &mut Harness<S>, seconds: u32) -> Vec<u32> {
     let ring = |second| {
         bell.advance(Duration::from_secs(1));
-        vec![second; bell.call(SessionId::default(), r#""take""#).unwrap()]
+        vec![second; bell.call(SessionId::default(), r#""take""#).expect("it answers")]
     };
     (1..=seconds).flat_map(ring).collect()
 }
 
 fn plan<S: Service>(bell: &mut Harness<S>, seconds: u64) {
-    bell.call::<()>(SessionId::default(), &json!({ "plan": [seconds] }).to_string()).unwrap();
+    bell.call::<()>(SessionId::default(), &json!({ "plan": [seconds] }).to_string()).expect("it is planned");
 }
 
 #[test]
