@@ -171,7 +171,9 @@ pub fn read_module(path: &Path, format: Format) -> anyhow::Result<Vec<u8>> {
         return Ok(typescript::build(&mut Builder::new()?, &Project::open(path)?)?.module);
     }
     let bytes = read(path)?;
-    let Some(linked) = link_wasi(path, &bytes)? else { return Ok(bytes) };
+    let linked = link_wasi(path, &bytes)?;
+    crate::module::visitors::check_page(linked.as_deref().unwrap_or(&bytes))?;
+    let Some(linked) = linked else { return Ok(bytes) };
     NOTICE.call_once(|| {
         let (name, hash) = (path.display(), output::hex(&upload::hash(&linked)));
         let notice = format!(

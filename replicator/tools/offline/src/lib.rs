@@ -38,6 +38,7 @@ mod shown;
 mod spool;
 mod state;
 mod tally;
+mod visitors;
 mod workflows;
 
 pub use account_reset::AccountReset;
@@ -64,4 +65,5 @@ pub use state::{
     StateDifferences, Table, quoted,
 };
 pub use tally::Tally;
+pub use visitors::{VISITOR_ADVICE, ignores_visitors};
 pub use workflows::{ChangedRuns, StrandedRuns, WORKFLOWS_USER, has_workflows};

@@ -42,7 +42,7 @@ pub fn rehearse(
 ) -> Result<Rehearsal, OfflineError> {
     let mut modules = Modules::with_fallback(history.modules());
     let compiled = replicator_machine::precompile(&module); // Nodes compile before the pause, too.
-    let hash = modules.add(module);
+    let hash = modules.add(module.clone());
     let modules = Arc::new(modules);
     let mut replay = Replay::begin(history, until, modules.clone())?;
     replay.run_to(until, progress)?;
@@ -67,6 +67,7 @@ pub fn rehearse(
     let new = (hash, machine.stats().module_description);
     let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
     losses.list.extend(variables);
+    losses.list.extend(crate::visitors::find_lockout(history, until, &written, (&module, &interface))?);
     Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 

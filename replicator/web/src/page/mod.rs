@@ -92,6 +92,14 @@ impl Page {
         Ok(Self { id: digest(&content), policy: policy::parse(&String::from_utf8_lossy(&policy)), files, names })
     }
 
+    /// Returns the name and the content of each file that is a script, or HTML with possibly inline scripts.
+    pub fn scripts(&self) -> impl Iterator<Item = (&str, Bytes)> {
+        let has_script =
+            |file: &File| ["text/javascript", "text/html"].iter().any(|it| file.content_type.starts_with(it));
+        let files = self.files.iter().filter(move |(_, file)| has_script(file));
+        files.filter_map(|(name, file)| Some((name.as_str(), file.plain()?)))
+    }
+
     /// Looks up a file by `name`, without a leading `/`. Without an exact match, ignores case and Unicode
     /// normalization.
     #[must_use]

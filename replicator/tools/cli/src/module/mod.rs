@@ -15,6 +15,7 @@ pub mod test;
 pub mod trial;
 pub mod typescript;
 pub mod upload;
+pub(crate) mod visitors;
 mod web;
 
 use std::path::Path;

@@ -40,6 +40,7 @@ pub fn build(builder: &mut Builder, project: &Project) -> anyhow::Result<Built> 
             write_client(&built, page)?;
         }
         let (module, warnings) = web::with_page(&built.module, page, builder)?;
+        super::visitors::check_page(&module)?;
         built.module = module;
         built.logs.extend(warnings);
     }

@@ -62,6 +62,16 @@ impl ModuleState {
         self.stream.bytes()
     }
 
+    /// Returns the concatenated records, which include the SQLite file.
+    pub(crate) fn content(&self) -> &[u8] {
+        &self.stream.content
+    }
+
+    /// Returns the interface of the module that has written the snapshot. Empty if it has none.
+    pub(crate) fn interface(&self) -> String {
+        self.module.interface().unwrap_or_default()
+    }
+
     /// Returns the SQLite file of a service with tables, without a copy. None for other modules.
     #[must_use]
     pub fn database(&self) -> Option<Bytes> {

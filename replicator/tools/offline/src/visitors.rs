@@ -1,0 +1,72 @@
+//! Recognises a source that expects a login secret to be a user, as it is in modules that were built with 0.8.
+//!
+//! Such a source still compiles, but would lock out everybody who has only a secret. It is suspected if it has neither
+//! accounts nor a use of `cx.visitor`, although its data, its log or its page shows that its callers have secrets.
+
+use replicator_machine::Command;
+use replicator_types::LogIndex;
+use serde_json::Value;
+
+use crate::{History, Loss, LossKind, ModuleState, OfflineError};
+
+/// What the author of such a source must do.
+pub const VISITOR_ADVICE: &str = "a login secret is no longer a `cx.user`, but a `cx.visitor`, with the same text. Use \
+    that where anybody is welcome: see \"Login secrets\" in the changelog";
+
+/// The bytes that the SDK for Rust links into a module with accounts or a call of `cx.visitor()`.
+const MARK: &[u8] = b"rsm-uses-visitors";
+/// The beginning of a visitor's name, which `HASH_DIGITS` hexadecimal digits follow.
+const PREFIX: &str = "login:";
+const HASH_DIGITS: usize = 64;
+/// How much of the log is decoded at a time.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Returns true if a login secret means nothing to the service in `module`, whose description is `interface`.
+#[must_use]
+pub fn ignores_visitors(module: &[u8], interface: &str) -> bool {
+    let interface: Value = serde_json::from_str(interface).unwrap_or_default();
+    // All modules in TypeScript have the same code, so their interface says it instead of the mark.
+    let uses_visitors = interface["uses_visitors"].as_bool();
+    interface["admission"] == true && !uses_visitors.unwrap_or_else(|| module.windows(MARK.len()).any(|at| at == MARK))
+}
+
+/// Returns the loss of a swap to `module`, if that locks out the login secrets that were users until the entry `until`.
+/// `written` is the snapshot of the active module.
+pub(crate) fn find_lockout(
+    history: &dyn History,
+    until: LogIndex,
+    written: &ModuleState,
+    (module, interface): (&[u8], &str),
+) -> Result<Option<Loss>, OfflineError> {
+    let old: Value = serde_json::from_str(&written.interface()).unwrap_or_default();
+    let were_users = old.is_object() && old["admission"] != true;
+    let locks_out = were_users
+        && ignores_visitors(module, interface)
+        && (names_visitor(written.content()) || has_visitors_request(history, until)?);
+    let what = format!("its owners have only a login secret, and would be locked out: {VISITOR_ADVICE}");
+    Ok(locks_out.then_some(Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }))
+}
+
+/// Returns true if `bytes` contain a visitor's name. Fields and tables both store a text as it is.
+fn names_visitor(bytes: &[u8]) -> bool {
+    let is_name = |at: &[u8]| at.strip_prefix(PREFIX.as_bytes()).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit));
+    bytes.windows(PREFIX.len() + HASH_DIGITS).any(is_name)
+}
+
+/// Returns true if a visitor has sent one of the retained requests up to `until`, to a method or a route.
+fn has_visitors_request(history: &dyn History, until: LogIndex) -> Result<bool, OfflineError> {
+    let mut next = history.purged().map_or(LogIndex(0), |purged| purged.index.next());
+    while next <= until {
+        let batch = history.entries(next, until.next(), BATCH_BYTES)?;
+        let Some(last) = batch.last() else { break };
+        next = last.position.index.next();
+        for logged in &batch {
+            if let Some(Command::UserRequest { user, .. }) = logged.decode()?.map(|entry| entry.command)
+                && user.as_str().trim_start_matches(replicator_routes::wire::USER_PREFIX).starts_with(PREFIX)
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
