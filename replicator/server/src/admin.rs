@@ -89,7 +89,6 @@ impl AdminApi {
         Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
     }
 
-    /// Completes the audit record of a module activation, and converts the result to the response.
     /// Fails if a `[[webhook]]` table of this node demands a signature for something that `module` would run unsigned.
     /// Passes if the module can't be read, which its activation reports.
     async fn check_signatures(&self, module: ModuleHash) -> Result<(), Status> {
@@ -101,6 +100,23 @@ impl AdminApi {
         described.and_then(|described| described.find_undeclared(tables)).map_or(Ok(()), |why| Err(refused(why)))
     }
 
+    /// Fails if `module` decides about the providers' tokens, while a node may run a program that never asks it. Passes
+    /// if the module can't be read, which its activation reports.
+    async fn check_token_admission(&self, module: ModuleHash) -> Result<(), Status> {
+        /// The feature level of the first release whose nodes pass tokens to the module.
+        const LEVEL: u8 = 7;
+        let admits_tokens = !self.node.config().access.logins.is_empty()
+            && self.application.description(&self.node, module).await.is_ok_and(|described| described.admits_tokens());
+        match admits_tokens && self.node.modules.wait_for_level(LEVEL).await < LEVEL {
+            true => Err(refused(format!(
+                "the module's `loggedIn` or #[logged_in] needs feature level {LEVEL}, because nodes of 0.8 let tokens \
+                 pass it by. Upgrade all nodes, and end a hold with `replicator upgrade --finish`. Nothing was done"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Completes the audit record of a module activation, and converts the result to the response.
     async fn end_activation(
         &self,
         change: OperatorChange,
@@ -195,6 +211,7 @@ impl AdminService for AdminApi {
         let module = modules::hash(&request.get_ref().sha256, "sha256")?;
         let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
         self.check_signatures(module).await?;
+        self.check_token_admission(module).await?;
         let change = self.change(&request, format!("activate module {}", short(&module.0))).await;
         self.end_activation(change, self.node.modules.activate(module, expected, deadline).await).await
     }

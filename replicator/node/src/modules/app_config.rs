@@ -59,6 +59,14 @@ impl Modules {
         Ok(self.caught_up(deadline).await?.genesis.map(|genesis| genesis.app_config.clone()).unwrap_or_default())
     }
 
+    /// Waits briefly for the cluster to reach the feature level `needed`. Returns the level that it has then.
+    pub async fn wait_for_level(&self, needed: u8) -> u8 {
+        let mut state = self.applier.state.clone();
+        let raised = async { state.wait_for(|state| state.level >= needed).await.is_ok() };
+        let _ = tokio::time::timeout(LEVEL_TIMEOUT, raised).await;
+        state.borrow().level
+    }
+
     /// Replaces the configuration on all replicas. Returns the entry's log index, or `None` if the cluster has this
     /// configuration already.
     ///
@@ -80,10 +88,8 @@ impl Modules {
             }
         }
         // Below this level, a member may run a program that can't decode the entry.
-        let (needed, mut state) = (Rules::level_of(|rules| rules.changes_app_config), self.applier.state.clone());
-        let raised = async { state.wait_for(|state| state.level >= needed).await.is_ok() };
-        let _ = tokio::time::timeout(LEVEL_TIMEOUT, raised).await;
-        let level = state.borrow().level;
+        let needed = Rules::level_of(|rules| rules.changes_app_config);
+        let level = self.wait_for_level(needed).await;
         if level < needed {
             return Err(SetAppConfigError::Level { needed, level });
         }

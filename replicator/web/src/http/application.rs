@@ -34,6 +34,13 @@ impl ModuleDescription {
         self.interface.as_ref()?.topics.as_deref()
     }
 
+    /// Whether the module has a method for logins that also decides about bearer tokens. A module that was built with
+    /// 0.8 expects only people who log in.
+    #[must_use]
+    pub fn admits_tokens(&self) -> bool {
+        self.interface.as_ref().is_some_and(|interface| interface.admission && interface.logged_in.is_some())
+    }
+
     pub(crate) fn routes(&self) -> Option<&RouteSettings> {
         self.interface.as_ref()?.routes.as_ref()
     }

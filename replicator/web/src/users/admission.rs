@@ -101,9 +101,7 @@ impl Users {
     pub(super) async fn admit_token(&self, token: &VerifiedToken) -> Result<Access, Status> {
         let Some(node) = &self.0.node else { return Ok(Access::Full) };
         let module = current_state(node, Instant::now() + DEADLINE).await?.module;
-        let described = self.0.application.description(node, module).await?;
-        // A module without `admission` expects only the profiles of people who log in.
-        if !described.interface.as_ref().is_some_and(|interface| interface.admission && interface.logged_in.is_some()) {
+        if !self.0.application.description(node, module).await?.admits_tokens() {
             return Ok(Access::Full);
         }
         let mut verdict = token.verdict.lock().await;
