@@ -238,7 +238,10 @@ impl Shop {
 
     #[logged_in]
     fn remember_profile(&mut self, cx: &mut Context, profile: Profile) {
-        self.profiles.extend(cx.user().map(|user| (user, profile)));
+        // A program's token often has no name or address.
+        if profile.scopes.is_none() {
+            self.profiles.extend(cx.user().map(|user| (user, profile)));
+        }
     }
 
     /// The caller's name, address and groups, to fill in forms.

@@ -90,7 +90,9 @@ impl Hall {
     #[logged_in]
     fn welcome(&mut self, cx: &mut Context, profile: Profile) -> Result<(), String> {
         let user = cx.user().ok_or("nobody logs in")?;
-        self.profiles.insert(user, profile); // name, email, is_email_verified, groups
+        if profile.scopes.is_none() {
+            self.profiles.insert(user, profile); // name, email, is_email_verified, groups
+        }
         Ok(())
     }
 

@@ -66,7 +66,8 @@ export default service({
   methods: { offer, cheapest, book, pay },
   timers: { release, cleanUp, mailed },
   webhooks: { slack_command, message },
-  loggedIn(cx, { name, email, isEmailVerified }) {
+  loggedIn(cx, { name, email, isEmailVerified, scopes }) {
+    if (scopes) return;
     sql`replace into profile values (${cx.user}, ${name}, ${isEmailVerified ? email : null})`.run();
   },
   topics: (cx, topic) => topic === "seats" || (cx.user !== null && topic === `messages/${cx.user}`),
