@@ -4,13 +4,20 @@ import { render } from "preact";
 import { ClusterPage } from "./cluster/page";
 import { watch } from "./cluster/live";
 import { DataPage } from "./data/page";
+import { LogsPage } from "./logs/page";
 import { OperatePage } from "./operate/page";
 import { RequestsPage } from "./requests/page";
 import { CommandDialog } from "./view/command";
 import "./base.css";
 import "./console.css";
 
-const PAGES = { cluster: ["Cluster", ClusterPage], data: ["Data", DataPage], requests: ["Requests", RequestsPage], operate: ["Operate", OperatePage] } as const;
+const PAGES = {
+  cluster: ["Cluster", ClusterPage],
+  data: ["Data", DataPage],
+  requests: ["Requests", RequestsPage],
+  logs: ["Logs", LogsPage],
+  operate: ["Operate", OperatePage],
+} as const;
 
 const pageInAddress = () => {
   const name = location.hash.slice(1);

@@ -3,6 +3,7 @@ import { test } from "node:test";
 
 import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
 import { append, Metrics, type NodeMetrics } from "../src/history/metrics";
+import { visible } from "../src/logs/text";
 import { describeLimit, parseAmount, unitFor } from "../src/operate/limit-units";
 import { answerText, eventText, type LoggedRequest, requestText } from "../src/requests/request";
 import { inWords } from "../src/view/words";
@@ -84,4 +85,8 @@ test("requests of modules without methods show their readable parts", () => {
   equal(answerText(request), "guest");
   equal(requestText({ request_hex: "ff6162636465".repeat(25_600) } as LoggedRequest), "150 KiB of binary data");
   equal(answerText({ outcome: "refused", answer: "log in first" } as LoggedRequest), "refused: log in first");
+});
+
+test("control characters in a log line become text", () => {
+  equal(visible("a\n\u001b[2J\u202eä"), String.raw`a\n\u001b[2J\u202e` + "ä");
 });
