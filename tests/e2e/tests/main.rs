@@ -33,6 +33,7 @@ mod identity;
 mod images;
 mod laboratory;
 mod lineages;
+mod logs;
 mod losses;
 mod members;
 mod memory;

@@ -70,7 +70,7 @@ fn clients_cannot_make_a_node_exceed_its_limits() {
 }
 
 /// Returns the largest resident size that a process has had.
-fn peak_bytes(process: &str) -> Result<usize> {
+pub(crate) fn peak_bytes(process: &str) -> Result<usize> {
     let status = fs::read_to_string(format!("{process}/status"))?;
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).context("the node has ended")?;
     Ok(peak.trim().trim_end_matches(" kB").parse::<usize>()? << 10)

@@ -384,8 +384,11 @@ fn dev_follows_sources_migrations_and_the_page() {
         let text = app.read("app.ts")?;
         app.write("app.ts", text.replace("value: query(", "value: query(,"))?;
         printed("app.ts:19:", 1).await?;
-        app.write("app.ts", text.replace("value: query(", "worth: query("))?;
+        let noisy = "noisy: request({}, t.int, () => { console.warn('ear' + 'lier'); throw new Error('boom') }),";
+        app.write("app.ts", text.replace("value: query(", &format!("{noisy} worth: query(")))?;
         printed("runs from log index", 1).await?;
+        app.run(&format!("call --endpoints {endpoints} noisy")).await?.exits(1)?;
+        printed("noisy  -  earlier", 1).await?;
         ensure!(answer("query", "worth").await? == "3\n", "the state was lost");
         ensure!(app.read("web/client/index.d.ts")?.contains("worth"), "the client is outdated");
         app.write("migrations/002_double.sql", "update counter set value = 2 * value;")?;

@@ -1,4 +1,5 @@
-//! Sends SQL by every route of a node, as every kind of caller. Only operators' own calls may run it.
+//! Sends SQL by every route of a node, as every kind of caller. Only operators' own calls may run it, and only
+//! operators may read the text of a fault that it causes.
 
 use std::{fmt::Debug, fs, sync::Arc};
 
@@ -15,6 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue, transport::Channel};
 
 use super::{rows, sql};
+use crate::logs::{LIMITS, talker};
 
 const OPERATOR: &str = "operator:sql";
 const READ: &str = "select word from secrets";
@@ -68,7 +70,7 @@ impl Caller {
             // TLS may end without saying so.
             let is_over = !stream.read_buf(&mut answer).await.is_ok_and(|read| read > 0);
             let text = String::from_utf8_lossy(&answer);
-            if is_over || text.contains(SECRET) || text.contains("$sql") {
+            if is_over || text.contains(SECRET) || text.contains("$sql") || text.contains("(fault ") {
                 return Ok(text.into_owned());
             }
         }
@@ -199,6 +201,43 @@ fn only_operators_reach_sql() {
 
         let (results, _) = Caller::new(&cluster, "operator", Vec::new())?.try_administration().await?;
         ensure!(results.iter().all(|result| format!("{result:?}").contains(SECRET)), "{results:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn only_operators_get_the_text_of_a_fault() {
+    scenario(async |s| {
+        let provider = Provider::start().await?;
+        let settings = format!(
+            "public = true\npublic_calls_per_sec = 1000\n[[login]]\nissuer = {:?}\naudience = \"bank\"\n",
+            provider.issuer
+        );
+        let mut cluster = s.prepare_with(1, 0, &settings).await?;
+        cluster.certify()?;
+        cluster.start_all().await?;
+        cluster.init(&talker(s)?, &LIMITS).await?;
+        let operator = ("operator", Caller::new(&cluster, "operator", Vec::new())?);
+        let mut ids = Vec::new();
+        for (who, caller) in [operator].into_iter().chain(other_callers(&cluster, &provider).await?) {
+            let mut answers = caller.try_application().await?;
+            for route in ["GET /api/a", "POST /api/a"] {
+                answers.push((route, caller.http(route, "accept: */*", b"").await?));
+            }
+            // These need a method of the interface, so they don't reach the module.
+            answers.retain(|(route, _)| !["GET query", "webhook"].contains(route));
+            for (route, answer) in answers {
+                let id =
+                    answer.replace("%20", " ").split_once("(fault ").and_then(|(_, id)| Some(id.get(..16)?.to_owned()));
+                let is_denied = route.ends_with("Stream") && answer.contains("Unauthenticated");
+                ensure!(answer.contains(SECRET) == (who == "operator"), "{who}, by {route}: {answer}");
+                ensure!(id.is_some() || is_denied || who == "operator", "{who} has no id by {route}: {answer}");
+                ids.extend(id);
+            }
+        }
+        let faults = cluster.replicator(&["logs", "--level", "fault"]).await?.exits(0)?.stdout;
+        let unknown = ids.iter().find(|id| !faults.contains(&format!("{SECRET} (fault {id})")));
+        ensure!(unknown.is_none(), "{unknown:?} is missing in {faults}");
         Ok(())
     });
 }
