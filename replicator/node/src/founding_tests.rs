@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use replicator_environment::Environment;
 use replicator_machine::Limits;
 use replicator_replication::{Member, Placement};
-use replicator_types::{ClusterId, FEATURE_LEVEL};
+use replicator_types::{ClusterId, FEATURE_LEVEL, LEVEL_FLOOR};
 
 use crate::{
     ClusterSettings, DamagedLogs, Node,
@@ -49,7 +49,8 @@ pub(crate) async fn start(config: NodeConfig, limits: Limits, environment: Envir
         ClusterSettings { cluster: ClusterId([1; 16]), members: vec![member], module, app_config: "".into(), limits };
     node.found_cluster(founding).await.expect("it is founded");
     // Founding waits only a limited time for the feature level.
-    let mut applied = node.requests.applied();
-    drop(applied.wait_for(|state| state.level >= FEATURE_LEVEL).await.expect("the node runs"));
+    let (mut applied, level) =
+        (node.requests.applied(), if node.status().upgrade_held { LEVEL_FLOOR } else { FEATURE_LEVEL });
+    drop(applied.wait_for(|state| state.level >= level).await.expect("the node runs"));
     node
 }

@@ -104,6 +104,7 @@ fn swap_asks_before_it_drops_variables_or_timers_and_schedules_follow_the_code()
         let mut cluster = s.cluster(1, Path::new(&first)).await?;
         let step = s.file("step.json", r#"{"step": 1000000}"#)?.display().to_string();
         cluster.replicator(&["app-config", &step]).await?.exits(0)?;
+        cluster.kill(&[0])?;
         cluster.restart(0).await?;
         wait_until_within(STEP_MAX, "the schedule runs with the new configuration", async || {
             let value: u64 = cluster.replicator(&["query", "value"]).await?.exits(0)?.stdout.trim().parse()?;
