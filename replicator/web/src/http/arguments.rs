@@ -25,6 +25,16 @@ const JSON_OBJECT_BYTES: usize = 640;
 /// Otherwise they are rounded to floats, as older nodes do: a retry on an older node must yield identical request
 /// bytes.
 pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) -> Result<String, HttpError> {
+    checked_arguments_in(bytes, has_int128, memory, |_| Ok(()))
+}
+
+/// Like [`arguments_in`], but fails if `check` rejects the parsed arguments.
+pub(super) fn checked_arguments_in(
+    bytes: &[u8],
+    has_int128: bool,
+    memory: &HeldMemory,
+    check: impl FnOnce(&Value) -> Result<(), HttpError>,
+) -> Result<String, HttpError> {
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     if text.trim_ascii().is_empty() {
         return Ok("{}".to_owned());
@@ -36,6 +46,7 @@ pub(super) fn arguments_in(bytes: &[u8], has_int128: bool, memory: &HeldMemory) 
     let _parsed = hold_parsed(text, memory)?;
     let text = &*replace_halves(text);
     let value: Value = serde_json::from_slice(text).map_err(|error| wanted(&error.to_string()))?;
+    check(&value)?;
     match value {
         // An array of positional arguments is accepted too, for backward compatibility.
         Value::Object(_) | Value::Array(_) if has_int128 => Ok(canonical_json(&value, &String::from_utf8_lossy(text))),
