@@ -101,6 +101,13 @@ impl Hall {
         self.0.query("free", &serde_json::Map::new()).await
     }
 
+    /// Everybody may follow the seats.
+    pub async fn may_follow(&self, topic: String) -> Result<bool, replicator_client::CallError<serde_json::Value>> {
+        #[derive(serde::Serialize)]
+        struct __Arguments { topic: String }
+        self.0.query("may_follow", &__Arguments { topic }).await
+    }
+
     /// The result of `seats` now, and again after each change.
     pub fn watch_seats(&self) -> replicator_client::LiveResults<std::collections::BTreeMap<String, String>, serde_json::Value> {
         self.0.watch("seats", &serde_json::Map::new())
@@ -119,5 +126,12 @@ impl Hall {
     /// The result of `free` now, and again after each change.
     pub fn watch_free(&self) -> replicator_client::LiveResults<u64, serde_json::Value> {
         self.0.watch("free", &serde_json::Map::new())
+    }
+
+    /// The result of `may_follow` now, and again after each change.
+    pub fn watch_may_follow(&self, topic: String) -> replicator_client::LiveResults<bool, serde_json::Value> {
+        #[derive(serde::Serialize)]
+        struct __Arguments { topic: String }
+        self.0.watch("may_follow", &__Arguments { topic })
     }
 }

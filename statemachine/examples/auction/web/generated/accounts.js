@@ -5,6 +5,7 @@
  * password never leaves the browser, and nobody can log in with the stored data.
  */
 
+import { changeLogin } from "./logouts.js";
 import { Refused } from "./replicator.js";
 
 /**
@@ -92,12 +93,14 @@ export class Accounts {
    */
   async #logInBy(attempt) {
     await this.#loggedOut;
-    if (await this.#cluster.query("$account", { name: {} }).catch(() => null)) {
-      await attempt((request) => this.#try(request));
-      await this.#execute({ log_out: {} }).catch(() => {}); // The login may have ended meanwhile.
-    }
-    await this.#cluster.logIn();
-    await attempt((request) => this.#execute(request));
+    await changeLogin(async () => {
+      if (await this.#cluster.query("$account", { name: {} }).catch(() => null)) {
+        await attempt((request) => this.#try(request));
+        await this.#execute({ log_out: {} }).catch(() => {}); // The login may have ended meanwhile.
+      }
+      await this.#cluster.logIn();
+      await attempt((request) => this.#execute(request));
+    });
   }
 
   /** Throws the refusal that `request` would get, and changes nothing. */
@@ -109,7 +112,7 @@ export class Accounts {
 
   /** Logs out the browser after the request that ends the login to the account. */
   #logOutAfter(/** @type {Promise<unknown>} */ request) {
-    const loggedOut = request.then(() => this.#cluster.logOut());
+    const loggedOut = changeLogin(() => request.then(() => this.#cluster.logOut()));
     this.#loggedOut = loggedOut.catch(() => {});
     return loggedOut;
   }

@@ -7,6 +7,7 @@
  */
 
 import { answerOf, firstLine } from "./exchange.js";
+import { UserWatch } from "./logouts.js";
 import { readStream, StreamRefused } from "./stream.js";
 import { deliver, isMissed, MISSED, oldest, subscriptionKey } from "./subscriptions.js";
 import { Tabs } from "./tabs.js";
@@ -60,6 +61,17 @@ export class Connection {
   /** The id of the page that this document was loaded from. @type {string | undefined} */
   #page;
   #login = loginMark();
+  #user = new UserWatch(() => this.receive({ isRenewed: true }));
+  /** The live query for the account that this browser is logged in to. A service without accounts rejects it. */
+  #account = {
+    key: subscriptionKey(),
+    request: JSON.stringify({ $account: { user: {} } }),
+    position: "",
+    tag: "",
+    onData: (/** @type {any} */ answer) => "ok" in answer && this.#user.seeAccount(answer.ok),
+  };
+  /** In the leader tab: the host name of the node that sends the stream. */
+  #host = "";
   #isOnline = true;
   #needsReload = false;
   /** The state that the listeners were last called with. */
@@ -69,6 +81,7 @@ export class Connection {
   constructor(endpoints, headers) {
     this.endpoints = endpoints;
     this.headers = headers;
+    this.#watchLogin();
   }
 
   get state() {
@@ -97,6 +110,11 @@ export class Connection {
   renew() {
     this.#tabs?.post({ isRenewed: true });
     this.receive({ isRenewed: true });
+  }
+
+  /** Keeps a stream open while this browser is logged in, because only the stream shows that the cluster ends the login. */
+  #watchLogin() {
+    if (this.#login && !this.#subscriptions.has(this.#account)) this.add(this.#account);
   }
 
   /** Starts to read the stream, or to receive its messages from the leader tab. */
@@ -128,9 +146,12 @@ export class Connection {
   }
 
   /** Handles a message from another tab, or from this one. */
-  receive(/** @type {any} */ { tab, subscriptions, isBack, isNewLeader, message, isOnline, refusal, isRenewed }) {
+  receive(/** @type {any} */ { tab, subscriptions, isBack, isNewLeader, message, isOnline, refusal, isRenewed, anonymousAt }) {
     if (isRenewed) {
+      const before = this.#login;
       this.#login = loginMark();
+      if (before && !this.#login) this.#user.seeLogout();
+      this.#watchLogin();
       // With new keys, the live queries ignore results from the old stream.
       for (const one of this.#subscriptions) if ("request" in one) Object.assign(one, { key: subscriptionKey(), position: "", tag: "" });
       this.#isLeader ? this.#reopen() : this.#syncSubscriptions();
@@ -138,6 +159,7 @@ export class Connection {
     if (subscriptions && this.#isLeader) this.#follow(tab, subscriptions, isBack);
     if (isNewLeader) this.#syncSubscriptions();
     if (message) this.#handleStreamMessage(message);
+    if (anonymousAt) this.#user.seeCaller(anonymousAt, null);
     if (refusal) this.#endSubscriptions(refusal);
     if (isOnline !== undefined) this.#change(() => (this.#isOnline = isOnline));
   }
@@ -210,6 +232,7 @@ export class Connection {
       offline ??= setTimeout(() => this.#broadcast({ isOnline: false }), OFFLINE_AFTER_MS);
       const began = Date.now();
       try {
+        this.#host = new URL(endpoint).hostname;
         for await (const message of readStream(`${endpoint}/v1/watch`, this.#request(), abort, Math.max(delay, patienceMs))) {
           if (offline) this.#broadcast({ isOnline: true });
           clearTimeout(offline);
@@ -257,7 +280,7 @@ export class Connection {
   #handleNodeMessage(/** @type {{ position: string, kind: string, data: any }} */ { position, kind, data }) {
     const { keys, requests, subscriptions } = this.#stream;
     const request = requests[data?.query];
-    if (kind !== "refused") this.#broadcast({ message: { keys, position, kind, data: request ? { ...data, request } : data } });
+    if (kind !== "refused") this.#broadcast({ message: { keys, position, kind, host: this.#host, data: request ? { ...data, request } : data } });
     else if (request) this.#refuse(data.answer, subscriptions.filter((one) => "request" in one && one.request === request));
     else this.#refuseTopic(data.answer, data.topic);
   }
@@ -266,6 +289,7 @@ export class Connection {
   #handleRefusal(/** @type {StreamRefused} */ { status, message }) {
     // Another node may succeed: this one may be overloaded, or its proxy may have no route to it while it is down.
     if (status >= 500 || [404, 429].includes(status)) return;
+    if (status === 401) this.#broadcast({ anonymousAt: this.#host });
     let answer = answerOf(message);
     if (!(answer?.failed?.message ?? answer?.invalid)) answer = { invalid: `status ${status}: ${firstLine(message)}` }; // from a proxy
     const { subscriptions } = this.#stream;
@@ -289,7 +313,7 @@ export class Connection {
   }
 
   /** Handles a message in this tab, and sends it to all others. */
-  #broadcast(/** @type {{ message?: Message, refusal?: Refusal, isOnline?: boolean }} */ content) {
+  #broadcast(/** @type {{ message?: Message, refusal?: Refusal, isOnline?: boolean, anonymousAt?: string }} */ content) {
     // Updates what the leader tab has stored for the other tabs.
     const { message, refusal } = content;
     for (const follower of this.#followers.values()) {
@@ -303,7 +327,8 @@ export class Connection {
   #handleStreamMessage(/** @type {Message} */ message) {
     if (message.kind === "cluster") {
       this.#cluster = message;
-      const { page, nodes } = message.data;
+      const { page, nodes, user } = message.data;
+      this.#user.seeCaller(message.host, user);
       this.endpoints.learn(nodes);
       this.#page ??= this.endpoints.page ?? page;
       this.#change(() => (this.#needsReload ||= this.endpoints.isOwn && page !== null && page !== this.#page));

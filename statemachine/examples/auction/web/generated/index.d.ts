@@ -22,9 +22,9 @@ export interface Lot {
  * |---|---|
  * | the certificate of a client, or a token made from it | `certificate:CLUSTER#NAME` |
  * | an OpenID Connect provider | `openid:ISSUER#SUBJECT` |
- * | the login secret of a browser, of which modules see only a hash | `login:HASH` |
  * | the application's own accounts | `account:#NUMBER`, or `account:NAME` |
  * | the signature of a webhook | `webhook:SCHEME#METHOD` |
+ * | a login secret, which makes only a [visitor](Context::visitor) | `login:HASH` |
  *
  * Serde encodes a user as this name, so users can be the keys of a map. */
 export type User = string;

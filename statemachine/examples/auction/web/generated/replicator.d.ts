@@ -16,7 +16,7 @@ export declare class Refused<E = unknown> extends Error {
 
 /**
  * No node has responded in time. The call may have been executed, or may be executed later. Repeat it with the same
- * `key` to get its result.
+ * `key` to get its result. An automatic key can be repeated for two minutes, and a key of your own for a day.
  */
 export declare class Unanswered extends Error {
   constructor(key: string, why: string);
@@ -103,12 +103,18 @@ export declare class Cluster {
   /** Returns a read-only method as a function. `args` are fixed arguments, such as `{}` for a method without any. */
   reader(method: string, args?: object): Query<any[], any>;
   /**
-   * Logs this browser in: as a new user with a login secret, or as the user of an OpenID Connect provider's token.
-   * Returns the user.
+   * Logs this browser in: as the user of an OpenID Connect provider's token, or else as a new visitor with a login
+   * secret. Returns the service's `cx.user` or `cx.visitor`.
    */
   logIn(token?: string): Promise<string>;
-  /** Logs this browser out. */
+  /** Logs this browser out, and reloads its pages: see `onLogout`. */
   logOut(): Promise<void>;
+  /**
+   * When a page's user has gone, by a logout in any tab or because the cluster has ended the login, the page is
+   * reloaded. With a `handler`, it isn't: the handler must remove the user's data, and live queries then deliver their
+   * results again. It may be called twice for one logout, and only in pages. Returns a function that removes it.
+   */
+  onLogout(handler: () => void): () => void;
   /**
    * Subscribes to the events of a topic, from now on or after the log position `after`. All events arrive in order,
    * even if the nodes are unreachable for a while. If the user may not follow the topic, or no longer, throws an error

@@ -10,6 +10,7 @@ import { Endpoints } from "./endpoints.js";
 import { Events } from "./events.js";
 import { exchange, SILENCE_MS, UPLOAD_BYTES_PER_MS } from "./exchange.js";
 import { stringify } from "./json.js";
+import { onLogout } from "./logouts.js";
 import "./stream.js"; // Browsers load these modules earlier if they are named here.
 import { subscriptionKey } from "./subscriptions.js";
 import "./tabs.js";
@@ -28,7 +29,7 @@ export class Refused extends Error {
 
 /**
  * No node has responded in time. The call may have been executed, or may be executed later. Repeat it with the same
- * `key` to get its result.
+ * `key` to get its result. An automatic key can be repeated for two minutes, and a key of your own for a day.
  */
 export class Unanswered extends Error {
   /** @param {string} key @param {string} why */
@@ -57,6 +58,20 @@ const kept = new Set();
 /** Creates a key for a call. Store it to repeat the call after the page was reloaded. */
 export function newKey() {
   return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/** How long an automatic key is sent. The cluster may forget such a key after five minutes. */
+const AUTOMATIC_KEY_MS = 120_000;
+const OUTDATED_KEY = "an automatic key can be repeated for only two minutes, so give such calls a key of your own";
+
+/** Creates the key of a call that has none. With a long deadline, the call gets a key that holds for a day. */
+function automaticKey(/** @type {number} */ deadline) {
+  return deadline > AUTOMATIC_KEY_MS / 2 ? newKey() : `$auto:${Math.floor(Date.now() / 1_000)}:${newKey()}`;
+}
+
+/** Whether `key` is automatic, and too old to be sent. */
+function isOutdated(/** @type {string} */ key) {
+  return Date.now() - 1_000 * Number(/^\$auto:(\d+):/.exec(key)?.[1]) > AUTOMATIC_KEY_MS;
 }
 
 /** A client of a cluster. Every node can handle every call. */
@@ -93,7 +108,8 @@ export class Cluster {
 
   /** Executes a method exactly once. */
   call(/** @type {string} */ method, /** @type {object} */ args, /** @type {any} */ options = {}) {
-    const { key = newKey(), ...others } = typeof options === "string" ? { key: options } : options;
+    const { key = automaticKey(this.#deadline(options.deadline)), ...others } = typeof options === "string" ? { key: options } : options;
+    if (isOutdated(key)) return Promise.reject(new Error(`the call may have been executed before: ${OUTDATED_KEY}`));
     return this.#ask(`call/${method}`, args, { key, ...others }, method);
   }
 
@@ -157,8 +173,8 @@ export class Cluster {
   }
 
   /**
-   * Logs this browser in: as a new user, or as the user of an OpenID Connect provider's token. Returns the user. Live
-   * queries restart, because their results may depend on the user.
+   * Logs this browser in: as a new visitor, or as the user of an OpenID Connect provider's token. Returns that name.
+   * Live queries restart, because their results may depend on the user.
    * @param {string} [token]
    */
   async logIn(token) {
@@ -182,7 +198,12 @@ export class Cluster {
     if (answer.ok === null) throw new Error(`this page has moved to a node on another host: open ${current} to log in`);
   }
 
-  /** Logs this browser out. */
+  /** Calls `handler` when the page's user has gone, instead of reloading the page. Returns a function that removes it. */
+  onLogout(/** @type {() => void} */ handler) {
+    return onLogout(handler);
+  }
+
+  /** Logs this browser out, and reloads its pages: see `onLogout`. */
   async logOut() {
     await this.#ask("logout", {}, { key: "" });
     this.#connection.renew();
@@ -193,6 +214,11 @@ export class Cluster {
     const { token } = this.#options;
     // Browsers set this header themselves. With it, nodes accept host names that they don't know.
     return { ...(typeof document === "undefined" && { "sec-fetch-site": "none" }), ...(token !== undefined && { authorization: `Bearer ${token}` }) };
+  }
+
+  /** Returns how long a call is repeated, in milliseconds. `own` is the call's option. */
+  #deadline(/** @type {number | undefined} */ own) {
+    return own ?? this.#options.deadline ?? 30_000;
   }
 
   #encode(/** @type {string} */ method, /** @type {object} */ args) {
@@ -211,7 +237,8 @@ export class Cluster {
   async #ask(path, args, { key, deadline, signal, onPosition }, method = "") {
     const headers = { ...this.#headers(), "content-type": "application/json", heartbeats: "1", ...(key && { "idempotency-key": key }) };
     const request = { headers, body: stringify(this.#encode(method, args)), credentials: this.#endpoints.credentials };
-    const end = Date.now() + (deadline ?? this.#options.deadline ?? 30_000) + request.body.length / UPLOAD_BYTES_PER_MS;
+    const end = Date.now() + this.#deadline(deadline) + request.body.length / UPLOAD_BYTES_PER_MS;
+    this.#connection.look(); // Another tab may have logged in, so that the response has a user's data.
     await this.#endpoints.ready;
     const response = await race(this.#endpoints, path, request, { key, end, signal });
     if (!response.answer) throw new Error(response.why); // from a proxy
@@ -247,6 +274,7 @@ async function race(endpoints, path, request, { key, end, signal }) {
       timer = setTimeout(() => isQuiet() && ask().catch(reject), Math.max(PAUSE_MS, pausedUntil - Date.now()));
     };
     const ask = async () => {
+      if (isOutdated(key)) throw new Unanswered(key, OUTDATED_KEY); // The computer has slept.
       const [endpoint, abort] = [endpoints.current, new AbortController()];
       const attempt = { endpoint, isSilent: false };
       open.set(attempt, abort);

@@ -19,8 +19,8 @@
 /** @typedef {TopicSubscription | LiveQuery} Subscription */
 /**
  * A message of the stream. `keys` are those of the subscriptions that the stream serves. `position` is empty if the
- * message has no log position.
- * @typedef {{ keys: string[], position: string, kind: string, data: any }} Message
+ * message has no log position. `host` is the host name of the node.
+ * @typedef {{ keys: string[], position: string, kind: string, host: string, data: any }} Message
  */
 /**
  * Says that a node refuses subscriptions. Those with the keys in `ended` end. The live queries in `failed` continue as
