@@ -1,5 +1,7 @@
 //! Users of an application: browsers with logins, tokens of an OpenID Connect provider, and the public.
 
+mod admission;
+
 use std::{
     net::Ipv4Addr,
     sync::Arc,
@@ -156,13 +158,17 @@ fn browsers_log_in_behind_proxies() {
 /// The settings that admit visitors without a login too.
 const PUBLIC: &str = "public = true\npublic_calls_per_sec = 1000\n";
 
+/// Returns the settings that admit all users of `provider`.
+fn table(provider: &Provider) -> String {
+    format!("[[login]]\nissuer = {:?}\naudience = \"shop\"\nallowed_domains = \"*\"\n", provider.issuer)
+}
+
 async fn cluster_with_logins(s: &Scenario, provider: &Provider) -> Result<Cluster> {
-    let login = format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
-    s.cluster_by("majority", &(PUBLIC.to_owned() + &login), &module("tally"), &[]).await
+    s.cluster_by("majority", &(PUBLIC.to_owned() + &table(provider)), &module("tally"), &[]).await
 }
 
 #[test]
-fn each_browser_and_each_login_is_a_user() {
+fn nodes_tell_browsers_and_logins_apart() {
     scenario(async |s| {
         let provider = Provider::start().await?;
         let cluster = cluster_with_logins(s, &provider).await?;
@@ -339,7 +345,6 @@ fn a_proxy_gives_the_public_no_access_to_the_log() {
 fn logins_end_when_their_provider_is_removed_or_gets_stricter_rules() {
     scenario(async |s| {
         let (kept, removed, stricter) = (Provider::start().await?, Provider::start().await?, Provider::start().await?);
-        let table = |provider: &Provider| format!("[[login]]\nissuer = \"{}\"\naudience = \"shop\"\n", provider.issuer);
         let mut cluster =
             s.prepare_with(1, 0, &(PUBLIC.to_owned() + &[&kept, &removed, &stricter].map(table).concat())).await?;
         cluster.start_all().await?;

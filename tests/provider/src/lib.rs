@@ -37,6 +37,8 @@ pub struct Habits {
     /// The user as whom the login page logs browsers in.
     pub subject: String,
     pub login_page: LoginPage,
+    /// More claims of a login's token, which replace the usual ones.
+    pub claims: Value,
     /// The secret that applications must send, by this method: `client_secret_basic` or `client_secret_post`.
     pub secret: Option<(&'static str, String)>,
     /// More fields of the discovery document, which replace the usual ones.
@@ -65,6 +67,7 @@ impl Default for Habits {
         Self {
             subject: "ann".to_owned(),
             login_page: LoginPage::Agree,
+            claims: json!({}),
             secret: None,
             discovery: json!({}),
             token_lasts_s: 600,
@@ -194,10 +197,13 @@ impl State {
     /// Creates the code for the login with these parameters. The code contains the claims of the token, so the provider
     /// remembers only which codes were redeemed.
     fn code(&self, query: &str, subject: &str) -> String {
-        let claims = json!({
+        let mut claims = json!({
             "iss": self.issuer, "sub": subject, "aud": field(query, "client_id"), "nonce": field(query, "nonce"),
             "exp": now_s() + self.habits.token_lasts_s, "groups": "g".repeat(self.habits.token_bytes * 3 / 4),
         });
+        for (name, value) in self.habits.claims.as_object().into_iter().flatten() {
+            claims[name] = value.clone();
+        }
         let code = json!({
             "claims": claims, "challenge": field(query, "code_challenge"), "redirect_uri": field(query, "redirect_uri"),
             "number": self.redeemed_codes.len(), // Makes the codes of equal logins different.

@@ -261,3 +261,19 @@ pub(crate) fn login_secret_in(login: &str) -> Option<&str> {
     };
     secret_user(secret).map(|_| secret)
 }
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_ends_when_its_token_expires() {
+        let endless = stream::pending::<Result<http_body::Frame<bytes::Bytes>, Status>>();
+        let began = tokio::time::Instant::now();
+        let mut body = Users::end_with_token(get_current_timestamp() + 3_600, Body::new(StreamBody::new(endless)));
+        assert!(body.frame().await.is_none());
+        assert!((3_600..3_700).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    }
+}

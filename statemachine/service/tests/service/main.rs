@@ -14,4 +14,5 @@ mod schedules;
 mod tables;
 mod time;
 mod timers;
+mod visitors;
 mod webhooks;

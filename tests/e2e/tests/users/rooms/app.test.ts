@@ -1,0 +1,16 @@
+import { expect, start, test } from "replicator/test";
+import app from "./app";
+
+test("a visitor is no user", async () => {
+  expect(await start(app).as("login:1").who()).toEqual([null, "login:1"]);
+});
+
+test("a token for reading can't write", async () => {
+  const [rooms, claims] = [start(app), { tenant: "north" }];
+  const reader = await rooms.logIn("openid:https://id.example#7", { claims, scopes: ["rooms:read"] });
+  const writer = await rooms.logIn("openid:https://id.example#7", { claims, scopes: ["rooms:write"] });
+  await writer.book();
+  expect(await reader.role()).toBe("program");
+  await expect(reader.book()).rejects.toThrow("may only read");
+  expect((await rooms.fetch("/api", { method: "POST", caller: reader })).status).toBe(403);
+});

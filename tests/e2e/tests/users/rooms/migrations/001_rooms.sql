@@ -1,0 +1,1 @@
+create table member (user text primary key, role text not null);
