@@ -158,7 +158,8 @@ pub(super) fn check_forms<'h>(
     }
     let mut replay = start_replay()?;
     let until = replay.history().committed().ok_or(OfflineError::Empty)?;
-    while replay.machine().genesis().is_none() && replay.next() <= until {
+    // The operator's fuel rises with this level, so a rollback after the rise couldn't repeat an earlier call.
+    while replay.machine().level() < Some(super::variables::LONG_WORK_LEVEL) && replay.next() <= until {
         replay.run_to(replay.next(), &mut |_| {})?;
     }
     // A module that was built with release 0.8 lacks the call.

@@ -17,7 +17,7 @@ use crate::{Loss, LossKind, OfflineError, Replay, client_response};
 /// The only user that may send `$variables` requests. Its fuel limit grows with the module's memory.
 const OPERATOR: &str = "operator:long:variables";
 /// First feature level at which [`OPERATOR`] gets a fuel limit that grows with the module's memory.
-const LONG_WORK_LEVEL: u8 = 6;
+pub(super) const LONG_WORK_LEVEL: u8 = 6;
 const VARIABLES_CALL: &[u8] = br#"{"$variables": {}}"#;
 const NAMES_SHOWN: usize = 8;
 
