@@ -210,7 +210,8 @@ fn only_operators_get_the_text_of_a_fault() {
     scenario(async |s| {
         let provider = Provider::start().await?;
         let settings = format!(
-            "public = true\npublic_calls_per_sec = 1000\n[[login]]\nissuer = {:?}\naudience = \"bank\"\n",
+            "public = true\npublic_calls_per_sec = 1000\n[[login]]\nissuer = {:?}\naudience = \"bank\"\n\
+             allowed_domains = \"*\"\n",
             provider.issuer
         );
         let mut cluster = s.prepare_with(1, 0, &settings).await?;
