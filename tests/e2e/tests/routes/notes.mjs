@@ -43,7 +43,7 @@ app.get("/me", (c) => c.json({ id: me(c), token: token(c) }));
 app.get("/hello/:name", (c) => {
   setCookie(c, "a", "1");
   setCookie(c, "b", "2");
-  const user = c.env.user?.split(":")[0] ?? null;
+  const user = (c.env.user ?? c.env.visitor)?.split(":")[0] ?? null;
   return c.json({ name: c.req.param("name"), tags: c.req.queries("tag"), user, id: crypto.randomUUID() });
 });
 

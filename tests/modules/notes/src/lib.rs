@@ -60,7 +60,8 @@ impl Notes {
             ["me"] => Response::json(&json!({ "id": me(&request)?, "token": token(&request) })),
             ["hello", name] => {
                 let tags = request.parameters().filter(|(name, _)| name == "tag").map(|(_, tag)| tag);
-                let user = cx.user().and_then(|user| Some(user.as_str().split_once(':')?.0.to_owned()));
+                let user =
+                    cx.user().or(cx.visitor()).and_then(|user| Some(user.as_str().split_once(':')?.0.to_owned()));
                 Response::json(&json!({ "name": name, "tags": Vec::from_iter(tags), "user": user, "id": cx.id() }))
                     .with_header("set-cookie", "a=1")
                     .with_header("set-cookie", "b=2")

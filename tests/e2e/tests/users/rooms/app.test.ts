@@ -1,8 +1,13 @@
 import { expect, start, test } from "replicator/test";
 import app from "./app";
 
-test("a visitor is no user", async () => {
-  expect(await start(app).as("login:1").who()).toEqual([null, "login:1"]);
+test("a visitor is no user, also in a workflow", async () => {
+  const rooms = start(app);
+  const [visitor, caller] = [rooms.as("login:1"), [null, "login:1"]];
+  expect(await visitor.who()).toEqual(caller);
+  const id = await visitor.begin();
+  await rooms.advance({ seconds: 1 });
+  expect(await visitor.progress({ id })).toEqual({ status: "done", user: null, visitor: "login:1", result: caller });
 });
 
 test("a token for reading can't write", async () => {
