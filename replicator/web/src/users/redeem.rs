@@ -34,8 +34,8 @@ pub(super) struct Tokens {
 }
 
 impl Provider {
-    /// Merges the `userinfo` endpoint's claims into `claims`, if the configuration needs extra scopes, groups or claims.
-    /// Many providers return the name, email address and groups only there.
+    /// Merges the `userinfo` endpoint's claims into `claims`, if the configuration needs extra scopes, groups or
+    /// claims. Many providers return the name, email address and groups only there.
     pub(super) async fn add_userinfo(&self, claims: &mut Claims, tokens: &Tokens) -> Result<(), String> {
         let discovery = self.discovery().await?;
         let (Some(endpoint), Some(token)) = (&discovery.userinfo_endpoint, &tokens.access) else { return Ok(()) };

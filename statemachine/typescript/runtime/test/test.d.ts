@@ -32,7 +32,7 @@ declare module "replicator/test" {
   export interface TestService<M extends Methods> {
     /** Calls methods without a user. */
     readonly anonymous: Caller<M>;
-    /** Calls methods as a user such as `account:Ann`, or a visitor such as `login:1`. `ann` is `certificate:test#ann`. */
+    /** Calls as a user such as `account:Ann`, or as a visitor such as `login:1`. `ann` means `certificate:test#ann`. */
     as(user: string): Caller<M>;
     /** Creates an account of the application, whose user is `account:NAME`, or `account:#1` for the first numbered one. */
     signUp(name: string): Promise<Caller<M>>;

@@ -147,7 +147,8 @@ fn login_is_renewed_after_12_hours_with_what_the_provider_says_then() {
 #[test]
 fn source_that_takes_login_secrets_for_users_is_stopped() {
     const APP: &str = r#"import { request, service, t } from "replicator";
-        export default service({ app: "cart", methods: { me: request({}, t.string, (cx) => OWNER ?? "") }, web: "web" });"#;
+        const me = request({}, t.string, (cx) => OWNER ?? "");
+        export default service({ app: "cart", methods: { me }, web: "web" });"#;
     scenario(async |s| {
         let folder = s.file("app.ts", "")?.with_file_name("");
         fs::create_dir(folder.join("web"))?;
