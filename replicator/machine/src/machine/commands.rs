@@ -112,7 +112,10 @@ impl State {
                 Outcome::FetchHoldSet.into()
             }
             Command::Erase { before } => self.erase(position, entry.seed, *before)?.into(),
-            Command::SetAppConfig { config } => self.set_app_config(entry.seed, config)?.into(),
+            Command::SetAppConfig { config } => {
+                let outcome = self.set_app_config(entry.seed, config)?;
+                self.with_initial_lines(outcome)
+            }
             Command::Activate { .. } => unreachable!("the machine calls `activate` for that"),
         };
         self.pushes.keep(position.index, &applied.pushes, self.metadata.level);
@@ -195,7 +198,7 @@ impl State {
     /// Completes `outcome` with the log lines of the module's initialization, if the entry has started a module.
     pub(super) fn with_initial_lines(&self, outcome: Outcome) -> AppliedEntry {
         let mut applied = AppliedEntry::from(outcome);
-        if let Outcome::Genesis | Outcome::Activated { .. } = applied.outcome {
+        if let Outcome::Genesis | Outcome::Activated { .. } | Outcome::AppConfigSet = applied.outcome {
             applied.logs.extend(CallLog::of(self.application.initial_lines(), None));
         }
         applied

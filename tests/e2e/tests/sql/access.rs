@@ -230,7 +230,9 @@ fn only_operators_get_the_text_of_a_fault() {
             for (route, answer) in answers {
                 let id =
                     answer.replace("%20", " ").split_once("(fault ").and_then(|(_, id)| Some(id.get(..16)?.to_owned()));
-                let is_denied = route.ends_with("Stream") && answer.contains("Unauthenticated");
+                // An anonymous caller may not use streams, so its session also skips a sequence number.
+                let is_denied = ["stranger", "login secret"].contains(&who)
+                    && (route.ends_with("Stream") || route == "gRPC-web Execute");
                 ensure!(answer.contains(SECRET) == (who == "operator"), "{who}, by {route}: {answer}");
                 ensure!(id.is_some() || is_denied || who == "operator", "{who} has no id by {route}: {answer}");
                 ids.extend(id);

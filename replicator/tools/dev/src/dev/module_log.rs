@@ -24,7 +24,8 @@ impl ModuleLog {
         let NewLines { lines, notes } = match &mut self.reader {
             Some(reader) => reader.read().await,
             None => {
-                let (reader, first) = LineReader::start(cluster.builder().build()?).await?;
+                let client = cluster.builder().endpoints(cluster.endpoints()).build()?;
+                let Ok((reader, first)) = LineReader::start(client).await else { return Ok(()) };
                 self.reader = Some(reader);
                 first
             }
