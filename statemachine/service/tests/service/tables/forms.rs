@@ -25,6 +25,11 @@ impl Diary {
 
 /// Runs the statements of `script`, each as `SQL | VALUE VALUE…`, and returns the errors that the check finds.
 fn errors(script: &str) -> String {
+    // The recording is thread-local, and lasts as long as a module's instance. So each script gets a new thread.
+    std::thread::scope(|scope| scope.spawn(|| run_and_check(script)).join().unwrap())
+}
+
+fn run_and_check(script: &str) -> String {
     let mut diary = Machine::<Diary>::new();
     let find = |diary: &mut Machine<Diary>| diary.operate(true, br#"{"$forms": {}}"#).unwrap();
     assert_eq!(find(&mut diary), json!([]));
