@@ -50,7 +50,7 @@ struct Dice {}
 #[service(app = "dice", schema = 1, tables = "tests/migrations/times")]
 impl Dice {
     fn roll(&self, cx: &mut Context) -> (u64, u64) {
-        (cx.random().next_u64(), sql!("select abs(random())").fetch_one().unwrap())
+        (cx.random().next_u64(), sql!("select abs(random())").fetch_one().expect("the statement returns a number"))
     }
 }
 
