@@ -13,8 +13,9 @@ use crate::{OfflineError, ServiceCall};
 
 /// Maximum number of different calls that are tried for each method.
 const CALLS_MAX: usize = 8;
-/// The least cost of an initialisation that is reported: about 0.1 ms.
-const FUEL_MIN: u64 = 500_000;
+/// The least cost of an initialisation that is reported: about 1 ms. A `Regex` that is built already spends nearly a
+/// million on its search cache, which `LazyLock::force` can't save.
+const FUEL_MIN: u64 = 5_000_000;
 /// The first call must need at least this many times the fuel of the second.
 const FACTOR_MIN: u64 = 10;
 
