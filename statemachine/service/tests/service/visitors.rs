@@ -26,8 +26,9 @@ impl Hall {
 
     #[logged_in]
     fn admit(&mut self, profile: Profile) -> Access {
-        match &self.profile.insert(profile).scopes {
-            Some(scopes) if !scopes.iter().any(|scope| scope == "seats:write") => Access::ReadOnly,
+        self.profile = Some(profile.clone());
+        match profile.scopes {
+            Some(scopes) if !scopes.iter().any(|scope| scope == "rooms:write") => Access::ReadOnly,
             _ => Access::Full,
         }
     }

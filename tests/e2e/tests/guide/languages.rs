@@ -17,11 +17,19 @@ fn pages_show_both_languages_from_tested_services() {
             &[
                 "service/tests/service/guide.rs",
                 "service/tests/service/schedules.rs",
+                "service/tests/service/visitors.rs",
                 "examples/auction/src/lib.rs",
                 "examples/tally/src/lib.rs",
             ][..],
         ),
-        ("ts", &["typescript/tests/guide/app.ts", "typescript/tests/schedules/app.ts"]),
+        (
+            "ts",
+            &[
+                "typescript/tests/guide/app.ts",
+                "typescript/tests/schedules/app.ts",
+                "../tests/e2e/tests/users/rooms/app.ts",
+            ],
+        ),
     ] {
         let tested: String = files.iter().map(|file| words(&read(&format!("statemachine/{file}")))).collect();
         for name in ["context", "fetch", "webhooks", "users", "live"] {
