@@ -9,7 +9,8 @@ import Stripe from "stripe";
 
 const HOUR_MS = 3_600_000;
 const PRICE_CENTS = 1_900;
-const stripe = new Stripe("{secret:stripe}");
+// Telemetry would be kept in this variable, and each swap would ask before it drops that.
+const stripe = new Stripe("{secret:stripe}", { telemetry: false });
 const resend = new Resend("{secret:resend}");
 
 const Order = t.object({ email: t.string, amount: t.int });

@@ -85,12 +85,12 @@ fn each_order_is_charged_and_refunded_at_most_once_through_kills_and_swaps() {
         // Two ninths of the orders wait for their cancellation, however late it comes. Another ninth races it.
         let sleep = "sleep(order % 9 === 3 || order % 9 === 6 ? HOUR_MS : 2_000)";
         let (mut code, mut settings) = (app.read("app.ts")?.replace("sleep(HOUR_MS)", sleep), String::new());
-        for (name, port, options) in [
-            ("stripe", stripe, json!({ "protocol": "http", "host": "127.0.0.1", "port": stripe })),
-            ("resend", resend, json!({ "baseUrl": format!("http://127.0.0.1:{resend}") })),
+        for (name, port, place, options) in [
+            ("stripe", stripe, "telemetry: false", format!("protocol: 'http', host: '127.0.0.1', port: {stripe}")),
+            ("resend", resend, "\"{secret:resend}\"", format!("{{ baseUrl: 'http://127.0.0.1:{resend}' }}")),
         ] {
-            let (placeholder, file) = (format!("\"{{secret:{name}}}\""), s.file(name, format!("{name}-key"))?);
-            code = code.replace(&placeholder, &format!("{placeholder}, {options}"));
+            let file = s.file(name, format!("{name}-key"))?;
+            code = code.replace(place, &format!("{place}, {options}"));
             settings = format!("{settings}[[fetch_host]]\nhost = '127.0.0.1:{port}'\nsecret_files.{name} = {file:?}\n");
         }
         let first = build(&app, "first", &code).await?;
