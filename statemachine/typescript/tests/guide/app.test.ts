@@ -60,3 +60,11 @@ test("a user has a profile and a private topic", async () => {
   expect(["account:Ann", "account:Bob", null].map(mayFollow)).toEqual([true, false, false]);
   expect(app.topics?.({ user: null } as QueryContext, "seats")).toBe(true);
 });
+
+test("a visitor has a cart, but can't book", async () => {
+  const hall = start(app);
+  await expect(hall.anonymous.addToCart({ item: "tea" })).rejects.toThrow("no login secret");
+  await hall.as("login:1").addToCart({ item: "tea" });
+  await expect(hall.as("login:1").book({ seat: "A1" })).rejects.toThrow("log in first");
+  expect(await hall.sql`select * from cart`).toEqual([{ owner: "login:1", item: "tea" }]);
+});

@@ -57,13 +57,18 @@ const message = webhook(
   { unsigned: true },
 );
 
+const addToCart = request({ item: t.string }, (cx, { item }) => {
+  const owner = cx.user ?? cx.visitor ?? refuse("this browser has no login secret");
+  sql`insert into cart values (${owner}, ${item})`.run();
+});
+
 function status(seat: string): string {
   return sql`select 1 from booking where seat = ${seat}`.first() ? "taken" : "free";
 }
 
 export default service({
   app: "hall",
-  methods: { offer, cheapest, book, pay },
+  methods: { offer, cheapest, book, pay, addToCart },
   timers: { release, cleanUp, mailed },
   webhooks: { slack_command, message },
   loggedIn(cx, { name, email, isEmailVerified, scopes }) {
