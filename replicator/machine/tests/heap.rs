@@ -177,7 +177,8 @@ fn timers_of_one_entry_stay_within_the_output_limit() {
     let logs = "(drop (call $record (i32.const 8192) (i32.const 0) (i32.const 600) (i32.const 516) (i32.const 1)))
         (i64.store (i32.const 8224) (i64.const 0x0000800000000002)) (return (call $region (i32.const 41016)))";
     let mut node = node(&TIMERS.replace(at_each_timer, logs), Limits { output_bytes: LIMIT as u32, ..limits() });
-    assert_within(2 * LIMIT, || assert_eq!(apply(&mut node, Command::Tick).lines().len(), 32));
+    let count_lines = |applied: AppliedEntry| applied.logs.iter().map(|call| call.lines.len()).sum::<usize>();
+    assert_within(2 * LIMIT, || assert_eq!(count_lines(apply(&mut node, Command::Tick)), 32));
 }
 
 #[test]
