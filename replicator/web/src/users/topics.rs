@@ -4,7 +4,11 @@
 //! a result that holds at the event's log index or later. So no event follows the write that ends the right, and other
 //! writes cost no evaluation. The live queries are replaced when the access rules change (safety rule 24).
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{FutureExt as _, Stream, StreamExt as _, future::join_all, stream};
 use replicator_calls::current_state;
@@ -19,6 +23,10 @@ use crate::{
     memory::CallMemory,
     subscribe::{Delivery, EventBatch},
 };
+
+/// How long a verdict is reused for later events. A query may read state that it doesn't declare, such as a variable in
+/// TypeScript, and no write invalidates its verdict then.
+const VERDICT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A user who wants to subscribe to topics.
 #[derive(Clone)]
@@ -95,9 +103,9 @@ impl Subscriber {
         let topics = || self.topics.iter().filter(|topic| !topic.is_empty());
         let queries = topics().map(|topic| {
             let request = format!("{{{}:[{}]}}", Value::from(method), Value::from(topic.as_str()));
-            (QueryRequest { session: None, user: self.user.clone(), request: request.into() }, None)
+            QueryRequest { session: None, user: self.user.clone(), request: request.into() }
         });
-        let queries = self.node.reads.watch_applied(self.caller, queries.collect());
+        let queries = self.node.reads.watch_permissions(self.caller, queries.collect());
         Ok(topics().cloned().zip(queries.map_err(|error| self.status(error))?).collect())
     }
 
@@ -235,9 +243,11 @@ impl Permission {
 
     /// Returns verdicts that hold at the log index `index` or later, on the topics for which `is_wanted` returns true.
     async fn verdicts_at(&mut self, index: LogIndex, is_wanted: impl Fn(&str) -> bool) -> Result<Verdicts, Status> {
+        let now = Instant::now();
+        let since = now.checked_sub(VERDICT_AGE_MAX).unwrap_or(now);
         let (topics, queries): (Vec<_>, Vec<_>) = (self.queries.iter_mut())
             .filter(|(topic, _)| is_wanted(topic))
-            .map(|(topic, query)| (topic.clone(), query.result_at(index)))
+            .map(|(topic, query)| (topic.clone(), query.result_at(index, since)))
             .unzip();
         let late = |_| Status::unavailable("the permission wasn't checked in time; try again, or another node");
         let results = tokio::time::timeout(DEADLINE, join_all(queries)).await.map_err(late)?;

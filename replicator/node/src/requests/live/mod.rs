@@ -15,6 +15,7 @@
 //! If queries and results exceed their memory budget, the largest queries are evicted, which ends their watchers'
 //! streams.
 
+mod pool;
 mod queries;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::watcher::{LiveQuery, LiveResult, ResultTag};
 use self::{
+    pool::Pool,
     queries::{Group, LongEvaluation, Next, Queries},
     watcher::Results,
 };
@@ -45,8 +47,6 @@ use crate::{
     error::NodeError,
 };
 
-/// Maximum number of watchers on a node.
-const WATCHERS_MAX: usize = 65_536;
 /// Timeout for evaluating a group on the apply loop, which a module activation may be blocking.
 const BUSY_MAX: Duration = Duration::from_secs(10);
 /// Timeout for one attempt at a long query. Normally its fuel limit, or the departure of its watchers, ends it sooner.
@@ -59,8 +59,8 @@ const TIME_PERIOD: Duration = Duration::from_millis(600);
 /// The live queries of a node.
 pub(super) struct LiveQueries {
     queries: Mutex<Queries>,
-    /// Limits the number of watchers. Each watcher holds one permit.
-    watcher_permits: Arc<Semaphore>,
+    /// Limits the number of watchers in each [`Pool`]. Each watcher holds one permit.
+    watcher_permits: [Arc<Semaphore>; Pool::ALL.len()],
     /// Wakes the task that evaluates the queries.
     wake: Notify,
     /// The log index up to which all entries have invalidated the queries that depend on them.
@@ -71,7 +71,7 @@ impl LiveQueries {
     /// `bytes_max` limits the memory of all queries with their results.
     pub(super) fn new(bytes_max: usize) -> Self {
         let queries = Mutex::new(Queries::new(bytes_max));
-        let watcher_permits = Arc::new(Semaphore::new(WATCHERS_MAX));
+        let watcher_permits = Pool::ALL.map(|pool| Arc::new(Semaphore::new(pool.watchers_max())));
         Self { queries, watcher_permits, wake: Notify::new(), invalidated: watch::Sender::default() }
     }
 
@@ -99,21 +99,22 @@ impl LiveQueries {
     /// `known`. The query runs anonymously until a result proves user-dependent. Returns `None` if a limit is reached.
     fn watch(
         self: &Arc<Self>,
+        pool: Pool,
         caller: CallerId,
         query: QueryRequest,
         must_see: LogIndex,
         known: Option<ResultTag>,
     ) -> Option<LiveQuery> {
-        let permit = self.watcher_permits.clone().try_acquire_owned().ok()?;
-        let results = self.add(caller, QueryRequest { user: None, ..query.clone() }, must_see)?;
+        let permit = self.watcher_permits[pool as usize].clone().try_acquire_owned().ok()?;
+        let results = self.add(pool, caller, QueryRequest { user: None, ..query.clone() }, must_see)?;
         let own = query.user.is_some().then_some(query);
-        Some(LiveQuery { live: self.clone(), caller, results, must_see, known, own, _permit: permit })
+        Some(LiveQuery { live: self.clone(), pool, caller, results, must_see, known, own, _permit: permit })
     }
 
     /// Registers a watcher of exactly `query`, and wakes the evaluation task if the watcher needs a fresh result.
     /// Returns `None` if a limit is reached.
-    fn add(&self, caller: CallerId, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
-        let results = self.queries().add(caller, query, must_see)?;
+    fn add(&self, pool: Pool, caller: CallerId, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
+        let results = self.queries().add(pool, caller, query, must_see)?;
         if results.first.is_some() {
             self.wake.notify_one();
         }
@@ -121,10 +122,10 @@ impl LiveQueries {
     }
 
     /// Makes the next value of `results` hold at the log index `index` or later. Wakes the evaluation task only if an
-    /// entry has invalidated the latest result. Returns `None` if the query was removed.
-    async fn catch_up(&self, results: &mut Results, index: LogIndex) -> Option<()> {
+    /// entry has invalidated the latest result, or that is from before `since`. Returns `None` if the query was removed.
+    async fn catch_up(&self, results: &mut Results, index: LogIndex, since: Instant) -> Option<()> {
         self.invalidated.subscribe().wait_for(|invalidated| *invalidated >= index).await.ok()?;
-        self.queries().catch_up(results, index)?;
+        self.queries().catch_up(results, index, since)?;
         if results.first.is_some() {
             self.wake.notify_one();
         }
@@ -152,21 +153,31 @@ impl Reads {
         deadline: Instant,
     ) -> Result<Vec<LiveQuery>, NodeError> {
         self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await?;
-        self.watch_applied(caller, queries)
+        self.watch_applied(Pool::Clients, caller, queries)
     }
 
-    /// Like [`Self::watch`], for a caller that has just done a linearizable read: each first result includes the
-    /// entries that this replica has applied.
+    /// Starts watching the `queries` that authorize a subscription, for a caller that has just done a linearizable read.
+    /// They don't count towards the limits on the number of clients' queries and watchers.
     ///
     /// # Errors
     /// If a limit on watchers, queries or their memory is reached.
-    pub fn watch_applied(
+    pub fn watch_permissions(
         self: &Arc<Self>,
+        caller: CallerId,
+        queries: Vec<QueryRequest>,
+    ) -> Result<Vec<LiveQuery>, NodeError> {
+        self.watch_applied(Pool::Permissions, caller, queries.into_iter().map(|query| (query, None)).collect())
+    }
+
+    /// Starts watching `queries`. Each first result includes the entries that this replica has applied.
+    fn watch_applied(
+        self: &Arc<Self>,
+        pool: Pool,
         caller: CallerId,
         queries: Vec<(QueryRequest, Option<ResultTag>)>,
     ) -> Result<Vec<LiveQuery>, NodeError> {
         let must_see = self.requests.applied().borrow().index().unwrap_or_default();
-        let watched = queries.into_iter().map(|(query, known)| self.live.watch(caller, query, must_see, known));
+        let watched = queries.into_iter().map(|(query, known)| self.live.watch(pool, caller, query, must_see, known));
         let watched: Option<Vec<_>> = watched.collect();
         if !mem::replace(&mut self.live.queries().is_evaluated, true) {
             tokio::spawn(self.live.clone().contain_panics(self.clone().evaluate_live_queries()));

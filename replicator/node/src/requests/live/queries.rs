@@ -19,6 +19,7 @@ use replicator_types::{LogIndex, Seed};
 use tokio::sync::{oneshot, watch};
 
 use super::{
+    pool::Pool,
     watched::{Newcomer, Watched},
     watcher::{LiveResult, Results},
 };
@@ -27,8 +28,6 @@ use crate::{
     error::NodeError,
 };
 
-/// Maximum number of different live queries on a node.
-const QUERIES_MAX: usize = 16_384;
 /// Maximum number of changed dependencies remembered for running long queries. On overflow, a result counts as outdated
 /// if it precedes any forgotten change.
 const REMEMBERED_MAX: usize = 16_384;
@@ -79,6 +78,8 @@ struct PendingResult {
 pub(super) struct Queries {
     ids: HashMap<QueryRequest, LiveId>,
     watched: BTreeMap<LiveId, Watched>,
+    /// How many of the queries in `watched` are in each [`Pool`].
+    counts: [usize; Pool::ALL.len()],
     next_id: LiveId,
     /// The invalidation index: one pair for each dependency of each current query.
     current: BTreeSet<(Dependency, LiveId)>,
@@ -116,6 +117,7 @@ impl Queries {
             self.turns.remove(id);
             self.long.remove(&id);
             self.ids.remove(&watched.query);
+            self.counts[watched.pool as usize] -= 1;
             self.bytes -= watched.bytes();
         }
         let (queries, long) = (self.watched.len(), self.long.len());
@@ -145,11 +147,17 @@ impl Queries {
     }
 
     /// Adds a watcher, whose results must include all entries up to `must_see`. None if a limit is reached.
-    pub(super) fn add(&mut self, caller: CallerId, query: QueryRequest, must_see: LogIndex) -> Option<Results> {
+    pub(super) fn add(
+        &mut self,
+        pool: Pool,
+        caller: CallerId,
+        query: QueryRequest,
+        must_see: LogIndex,
+    ) -> Option<Results> {
         let id = match self.ids.get(&query) {
             Some(id) => *id,
-            None if self.watched.len() >= QUERIES_MAX => return None,
-            None => self.insert(caller, query),
+            None if self.counts[pool as usize] >= pool.queries_max() => return None,
+            None => self.insert(pool, caller, query),
         };
         let watched = self.watched.get_mut(&id)?;
         watched.watchers += 1;
@@ -167,11 +175,12 @@ impl Queries {
     }
 
     /// Treats a watcher as new, so that it needn't wait for the next update, unless the query's latest result holds at
-    /// `index` or later. All entries up to `index` must have invalidated their queries. None if the query was removed.
-    pub(super) fn catch_up(&mut self, results: &mut Results, index: LogIndex) -> Option<()> {
-        let id = results.id;
-        let evaluated = self.watched.get(&id)?.evaluated();
-        let holds = evaluated.is_some_and(|evaluated| evaluated >= index || self.turns.is_current(id));
+    /// `index` or later. A result of an earlier index holds if it is current, and was stored at `since` or later. All
+    /// entries up to `index` must have invalidated their queries. None if the query was removed.
+    pub(super) fn catch_up(&mut self, results: &mut Results, index: LogIndex, since: Instant) -> Option<()> {
+        let (id, watched) = (results.id, self.watched.get(&results.id)?);
+        let is_trusted = self.turns.is_current(id) && watched.stored_at >= Some(since);
+        let holds = watched.evaluated() >= Some(index) || is_trusted;
         results.first = (!holds).then(|| self.add_newcomer(id, index));
         Some(())
     }
@@ -185,11 +194,12 @@ impl Queries {
     }
 
     /// Inserts a query that has no watchers yet. If the memory limit is exceeded, the new query may itself be evicted.
-    fn insert(&mut self, caller: CallerId, query: QueryRequest) -> LiveId {
+    fn insert(&mut self, pool: Pool, caller: CallerId, query: QueryRequest) -> LiveId {
         // Copy the request: it may be a slice of a large message, which it would keep alive.
-        let watched = Watched::new(QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query });
+        let watched = Watched::new(pool, QueryRequest { request: Bytes::copy_from_slice(&query.request), ..query });
         let id = self.next_id;
         self.next_id += 1;
+        self.counts[pool as usize] += 1;
         self.bytes += watched.bytes();
         let replaced = self.ids.insert(watched.query.clone(), id);
         assert_eq!(replaced, None, "the live query {id} already has another id");
@@ -333,6 +343,7 @@ impl Queries {
         let watched = self.watched.get_mut(&id).expect("each id has its query");
         let bytes = watched.bytes();
         watched.publish(result, applied, is_update);
+        watched.stored_at = Some(now);
         self.bytes = self.bytes + watched.bytes() - bytes;
         let changes = watched.dependencies().filter_map(|dependency| match dependency {
             Dependency::AnyEntry => Some(self.applied),

@@ -40,7 +40,7 @@ struct Node(Arc<LiveQueries>);
 
 impl Node {
     fn watch(&self, query: QueryRequest, must_see: u64) -> LiveQuery {
-        self.0.watch(CallerId::default(), query, LogIndex(must_see), None).unwrap()
+        self.0.watch(Pool::Clients, CallerId::default(), query, LogIndex(must_see), None).unwrap()
     }
 
     fn next(&self, applied: u64, now: Instant) -> Next {
@@ -103,7 +103,8 @@ fn result_at_an_index_is_evaluated_at_once_and_only_after_a_change_of_its_parts(
         node.0.queries().outdate(TakenChanges { is_everything: false, named, last: LogIndex(index) });
     };
     let mut watcher = node.watch(query("may follow"), 2);
-    let mut at = |index| watcher.result_at(LogIndex(index)).now_or_never().map(|result| Some(result?.reply.unwrap()));
+    let mut at =
+        |index| watcher.result_at(LogIndex(index), now).now_or_never().map(|result| Some(result?.reply.unwrap()));
     node.publish(&node.introduce(2, now), false, verdict("yes", 2), now);
 
     assert_eq!(at(3), None, "the changes of entry 3 aren't known yet");
@@ -113,14 +114,29 @@ fn result_at_an_index_is_evaluated_at_once_and_only_after_a_change_of_its_parts(
 
     change(members, 4);
     assert_eq!(node.next(4, now), Next::Wait(Some(now + LIVE_INTERVAL_MIN)));
-    let mut waiting = Box::pin(watcher.result_at(LogIndex(4)));
+    let mut waiting = Box::pin(watcher.result_at(LogIndex(4), now));
     assert!((&mut waiting).now_or_never().is_none());
     assert_eq!(node.introduce(4, now), right, "without a cooldown");
     node.publish(&right, false, verdict("no", 4), now);
     assert_eq!(waiting.now_or_never().unwrap().unwrap().reply.unwrap(), "no");
 
     node.0.queries().clear();
-    assert!(watcher.result_at(LogIndex(2)).now_or_never().unwrap().is_none(), "a removed query has no result");
+    assert!(watcher.result_at(LogIndex(2), now).now_or_never().unwrap().is_none(), "a removed query has no result");
+}
+
+#[test]
+fn old_result_is_evaluated_again_although_its_parts_are_unchanged() {
+    let (node, now) = node();
+    let verdict = |text, index| vec![EvaluatedQuery { parts: vec![StatePart(1)], ..reply(text, index, 0) }];
+    let mut watcher = node.watch(query("may follow"), 2);
+    node.publish(&node.introduce(2, now), false, verdict("yes", 2), now);
+    assert_eq!(node.next(3, now), Next::Wait(None));
+
+    let later = now + Duration::from_secs(1);
+    let mut waiting = Box::pin(watcher.result_at(LogIndex(3), later));
+    assert!((&mut waiting).now_or_never().is_none());
+    node.publish(&node.introduce(3, later), false, verdict("no", 3), later);
+    assert_eq!(waiting.now_or_never().unwrap().unwrap().reply.unwrap(), "no");
 }
 
 #[test]
@@ -141,7 +157,7 @@ fn new_watcher_waits_for_a_recent_enough_result() {
     assert_eq!(next(&mut first), None, "it has this result");
 
     let tag = tag_of(&Ok(Bytes::from_static(b"7")));
-    let mut known = node.0.watch(CallerId::default(), query("bids"), LogIndex(3), Some(tag)).unwrap();
+    let mut known = node.0.watch(Pool::Clients, CallerId::default(), query("bids"), LogIndex(3), Some(tag)).unwrap();
     assert_eq!(next(&mut known), None, "it has this result from another node");
 }
 
@@ -230,8 +246,8 @@ fn trap_is_a_result_that_may_change() {
 #[test]
 fn watchers_that_leave_make_room() {
     let (node, now) = node();
-    let watchers: Vec<LiveQuery> = (0..WATCHERS_MAX).map(|_| node.watch(query("bids"), 1)).collect();
-    assert!(node.0.watch(CallerId::default(), query("bids"), LogIndex(1), None).is_none());
+    let watchers: Vec<LiveQuery> = (0..Pool::Clients.watchers_max()).map(|_| node.watch(query("bids"), 1)).collect();
+    assert!(node.0.watch(Pool::Clients, CallerId::default(), query("bids"), LogIndex(1), None).is_none());
     drop(watchers);
     let mut watcher = node.watch(query("bids"), 1);
 
@@ -244,6 +260,22 @@ fn watchers_that_leave_make_room() {
     node.publish(&[query("other")], false, vec![reply("", 1, 0)], now);
     assert_eq!(node.next(1, now), Next::Wait(None));
     assert_eq!(node.0.queries().bytes, query_bytes(&query("other")));
+}
+
+#[test]
+fn permissions_and_queries_of_clients_have_separate_limits() {
+    let live = Arc::new(LiveQueries::new(usize::MAX));
+    let watch = |pool, number: usize| {
+        let query = QueryRequest { request: format!("{pool:?} {number}").into(), ..query("") };
+        live.watch(pool, CallerId::default(), query, LogIndex(1), None)
+    };
+    let max = Pool::Clients.queries_max();
+    let _permissions = Vec::from_iter((0..=max).map(|number| watch(Pool::Permissions, number).unwrap()));
+    let mut queries = Vec::from_iter((0..max).map(|number| watch(Pool::Clients, number).unwrap()));
+    assert!(watch(Pool::Clients, max).is_none());
+    assert!(watch(Pool::Permissions, max + 1).is_some());
+    queries.pop();
+    assert!(watch(Pool::Clients, max).is_some());
 }
 
 #[test]
@@ -272,7 +304,7 @@ fn largest_queries_are_dropped_when_results_grow_beyond_the_limit() {
     assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, false]);
 
     let long = QueryRequest { request: vec![b'x'; BYTES_MAX].into(), ..query("") };
-    assert!(node.0.watch(CallerId::default(), long, LogIndex(2), None).is_none(), "requests count too");
+    assert!(node.0.watch(Pool::Clients, CallerId::default(), long, LogIndex(2), None).is_none(), "requests count too");
     node.publish(&all[2..], true, vec![EvaluatedQuery { result: Err(NodeError::Overloaded), ..reply("", 0, 0) }], now);
     assert_eq!(watchers.each_mut().map(is_sent_away), [false, true, true]);
 }
@@ -426,7 +458,7 @@ fn long_query_delays_no_other_and_ends_with_its_last_watcher() {
     assert_eq!(node.after(part(1), 2), update(&both[1..]));
     assert!(long.caller.changed().now_or_never().is_none());
     for (name, starts_again) in [("bob", true), ("eve", false)] {
-        drop(node.0.watch(CallerId::new(name, 0), query("report"), LogIndex(1), None));
+        drop(node.0.watch(Pool::Clients, CallerId::new(name, 0), query("report"), LogIndex(1), None));
         assert_eq!(matches!(long.caller.changed().now_or_never(), Some(Ok(()))), starts_again);
     }
     drop(report);

@@ -1,6 +1,6 @@
 //! A live query with its latest result, which it passes to its watchers.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use replicator_machine::StatePart;
@@ -8,7 +8,10 @@ use replicator_types::{LogIndex, Seed};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{oneshot, watch};
 
-use super::watcher::{LiveResult, ResultTag};
+use super::{
+    pool::Pool,
+    watcher::{LiveResult, ResultTag},
+};
 use crate::{
     apply::{Dependency, EvaluatedQuery, QueryRequest},
     error::NodeError,
@@ -31,11 +34,15 @@ pub(super) struct Newcomer {
 /// A query with at least one watcher.
 pub(super) struct Watched {
     pub(super) query: QueryRequest,
+    /// The pool of the query's first watcher.
+    pub(super) pool: Pool,
     /// The seed for the query's random numbers. None until the first evaluation.
     pub(super) seed: Option<Seed>,
     pub(super) watchers: usize,
     /// The latest result for all watchers. None until the first evaluation.
     pub(super) result: watch::Sender<Option<LiveResult>>,
+    /// When the latest evaluation ended.
+    pub(super) stored_at: Option<Instant>,
     /// True if only new watchers got the latest result, which may differ from `result`. The next update must then wake
     /// the watchers even if it equals `result`.
     pub(super) is_behind: bool,
@@ -54,12 +61,14 @@ pub(super) fn query_bytes(query: &QueryRequest) -> usize {
 }
 
 impl Watched {
-    pub(super) fn new(query: QueryRequest) -> Self {
+    pub(super) fn new(pool: Pool, query: QueryRequest) -> Self {
         Self {
             query,
+            pool,
             seed: None,
             watchers: 0,
             result: watch::Sender::new(None),
+            stored_at: None,
             is_behind: false,
             newcomers: Vec::new(),
             parts: Vec::new(),

@@ -4,6 +4,7 @@ use std::{
     borrow::Cow,
     mem,
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use replicator_scheduler::{CallerId, LiveId};
 use replicator_types::LogIndex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 
-use super::LiveQueries;
+use super::{LiveQueries, pool::Pool};
 use crate::{apply::QueryRequest, error::NodeError};
 
 /// A hash of a live query's reply or error. Equal results have equal tags on all nodes.
@@ -98,6 +99,7 @@ impl Results {
 /// A client's view of a live query.
 pub struct LiveQuery {
     pub(super) live: Arc<LiveQueries>,
+    pub(super) pool: Pool,
     pub(super) caller: CallerId,
     pub(super) results: Results,
     /// The minimum log index of the next result. Initially covers all writes acknowledged before the watch began.
@@ -108,7 +110,7 @@ pub struct LiveQuery {
     /// The query with the client's user, to which the watcher switches if a reply turns out to be user-dependent. Until
     /// then it shares the anonymous query's `results`. `None` after the switch, or for an anonymous client.
     pub(super) own: Option<QueryRequest>,
-    /// Counts this watcher against the node's limit.
+    /// Counts this watcher against the limit of `pool`.
     pub(super) _permit: OwnedSemaphorePermit,
 }
 
@@ -131,13 +133,13 @@ impl LiveQuery {
     }
 
     /// Returns a result that holds at the log index `index` or later, even if it equals the last result. That costs an
-    /// evaluation only if an entry has changed something that the query depends on, and skips the query's cooldown.
-    /// None as for [`Self::next`].
+    /// evaluation only if an entry has changed something that the query depends on, or the last evaluation was before
+    /// `since`. The evaluation skips the query's cooldown. None as for [`Self::next`].
     ///
     /// Waits for ever if this replica never applies `index`.
-    pub async fn result_at(&mut self, index: LogIndex) -> Option<LiveResult> {
+    pub async fn result_at(&mut self, index: LogIndex, since: Instant) -> Option<LiveResult> {
         loop {
-            self.live.catch_up(&mut self.results, index).await?;
+            self.live.catch_up(&mut self.results, index, since).await?;
             let result = self.results.next(|_| true).await?;
             if self.accept(&result)? {
                 self.known = Some(result.tag);
@@ -151,7 +153,7 @@ impl LiveQuery {
     fn accept(&mut self, result: &LiveResult) -> Option<bool> {
         self.must_see = result.index;
         let Some(query) = self.own.take_if(|_| !result.is_for_all) else { return Some(true) };
-        let anonymous = mem::replace(&mut self.results, self.live.add(self.caller, query, result.index)?);
+        let anonymous = mem::replace(&mut self.results, self.live.add(self.pool, self.caller, query, result.index)?);
         self.live.leave(anonymous.id);
         Some(false)
     }
