@@ -68,6 +68,7 @@ pub fn rehearse(
     let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
     losses.list.extend(variables);
     losses.list.extend(crate::visitors::find_lockout(history, until, &written, (&module, &interface))?);
+    losses.list.extend(crate::visitors::find_new_token_logins(&written.interface(), &interface));
     Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 

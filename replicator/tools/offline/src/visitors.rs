@@ -2,6 +2,8 @@
 //!
 //! Such a source still compiles, but would lock out everybody who has only a secret. It is suspected if it has neither
 //! accounts nor a use of `cx.visitor`, although its data, its log or its page shows that its callers have secrets.
+//!
+//! A login method of 0.8 also still compiles, although it now gets bearer tokens too.
 
 use replicator_machine::Command;
 use replicator_types::LogIndex;
@@ -47,6 +49,18 @@ pub(crate) fn find_lockout(
     Ok(locks_out.then_some(Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }))
 }
 
+/// Returns the risk of a swap between modules with these interfaces, if only the `new` one's login method gets tokens.
+pub(crate) fn find_new_token_logins(old: &str, new: &str) -> Option<Loss> {
+    let gets_tokens = |interface: &str| {
+        let interface: Value = serde_json::from_str(interface).ok()?;
+        interface["logged_in"].is_string().then(|| interface["admission"] == true)
+    };
+    let what = "`loggedIn` or #[logged_in] now also gets bearer tokens, whose profile may be empty. Go on if it stores a \
+        profile only without `scopes`: see \"Login secrets\" in the changelog";
+    let loss = Loss { what: what.to_owned(), kind: LossKind::Risk, count: 1, moved_to: None };
+    (!gets_tokens(old)? && gets_tokens(new)?).then_some(loss)
+}
+
 /// Returns true if `bytes` contain a visitor's name. Fields and tables both store a text as it is.
 fn names_visitor(bytes: &[u8]) -> bool {
     let is_name = |at: &[u8]| at.strip_prefix(PREFIX.as_bytes()).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit));
@@ -69,4 +83,18 @@ fn has_visitors_request(history: &dyn History, until: LogIndex) -> Result<bool, 
         }
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_rebuild_of_a_login_method_is_a_risk() {
+        let (old, new) = (r#"{"logged_in":"welcome"}"#, r#"{"logged_in":"welcome","admission":true}"#);
+        assert!(find_new_token_logins(old, new).is_some());
+        for (from, to) in [(old, old), (new, new), (new, old), ("{}", new), ("", new), (old, r#"{"admission":true}"#)] {
+            assert_eq!(find_new_token_logins(from, to), None, "{from} to {to}");
+        }
+    }
 }
