@@ -9,7 +9,7 @@ use replicator_machine::{Command, FetchMark, Outcome, PendingFetches};
 use replicator_replication::ReplicaRole;
 use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio_stream::wrappers::WatchStream;
 
 use crate::{
@@ -24,6 +24,8 @@ use crate::{
 const LOG_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of `MarkFetch` entries that [`FetchQueue::release`] has in flight.
 const MARKS_AT_ONCE: usize = 256;
+/// Timeout of [`FetchQueue::drain`]. With the handover's own timeout, a shutdown takes less than a minute.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// The module's pending fetches (outgoing HTTP requests without a logged response) in this replica's applied state.
 pub struct FetchQueue {
@@ -32,6 +34,13 @@ pub struct FetchQueue {
     clocks: Arc<Clocks>,
     log: Arc<DiskLog>,
     is_primary: watch::Sender<bool>,
+    /// Has a receiver for each [`AttemptGuard`]. Locked during a planned handover, so that no attempt begins.
+    attempts: Mutex<watch::Sender<()>>,
+}
+
+/// Makes [`FetchQueue::drain`] wait for an attempt of an at-most-once fetch.
+pub struct AttemptGuard {
+    _receiver: watch::Receiver<()>,
 }
 
 impl FetchQueue {
@@ -41,7 +50,8 @@ impl FetchQueue {
         clocks: Arc<Clocks>,
         log: Arc<DiskLog>,
     ) -> Arc<Self> {
-        Arc::new(Self { requests, applier, clocks, log, is_primary: watch::Sender::new(false) })
+        let (is_primary, attempts) = (watch::Sender::new(false), Mutex::default());
+        Arc::new(Self { requests, applier, clocks, log, is_primary, attempts })
     }
 
     /// Keeps `is_primary` up to date until the replication group shuts down.
@@ -56,6 +66,23 @@ impl FetchQueue {
     pub async fn wait_for_turn(&self, is_turn: bool) {
         // Never fails, because `self` owns the sender.
         let _ = self.is_primary.subscribe().wait_for(|is_primary| *is_primary == is_turn).await;
+    }
+
+    /// Waits until an attempt of an at-most-once fetch may begin. Hold the guard until the attempt's result is logged.
+    pub async fn begin_attempt(&self) -> AttemptGuard {
+        AttemptGuard { _receiver: self.attempts.lock().await.subscribe() }
+    }
+
+    /// Prepares a planned handover: waits for the at-most-once fetches in flight, which the next primary could only
+    /// fail. No further attempt begins until the returned guard is dropped.
+    pub async fn drain(&self) -> MutexGuard<'_, watch::Sender<()>> {
+        let attempts = self.attempts.lock().await;
+        if !attempts.is_closed() {
+            let count = attempts.receiver_count();
+            tracing::info!(count, "this node waits for the answers of other servers before its handover");
+            let _ = tokio::time::timeout(DRAIN_MAX, attempts.closed()).await;
+        }
+        attempts
     }
 
     #[must_use]

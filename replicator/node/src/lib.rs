@@ -55,7 +55,7 @@ pub use self::{
     },
     changes::{BegunCall, CallKind, Changes, OperatorCall},
     error::{EnvelopeError, NodeError},
-    fetches::FetchQueue,
+    fetches::{AttemptGuard, FetchQueue},
     folder::StartError,
     folder::{GROUP_LOG, LOG},
     founding::{ClusterSettings, FoundingError},
@@ -161,6 +161,7 @@ impl Node {
     /// writes would stall until the other members detect the node's absence. Takes less than a minute.
     pub async fn hand_over_and_leave(&self) {
         if let Ok(running) = self.running() {
+            std::mem::forget(self.fetches.drain().await); // The pause lasts until the process ends.
             stewardship::stop(&self.identity, &running).await;
         }
     }

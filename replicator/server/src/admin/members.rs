@@ -149,6 +149,7 @@ impl AdminApi {
             return Ok(());
         }
         let (record, target) = self.change(request, format!("make {name} the primary")).await.check(target).await?;
+        let _paused = node.fetches.drain().await;
         conclude(record, ask(node, Change::Transfer(target), until).await, refused).await
     }
 }

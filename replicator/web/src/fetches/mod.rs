@@ -5,7 +5,8 @@
 //! idempotency keys. So a server may receive a request several times, but the module gets exactly one result.
 //!
 //! An at-most-once fetch is marked as sent in the log before each attempt, and unmarked if the attempt certainly had no
-//! effect. A new primary fails marked fetches instead of resending them.
+//! effect. A new primary fails marked fetches instead of resending them, so a planned handover first waits for their
+//! results ([`FetchQueue::drain`]).
 //!
 //! A module can *withdraw* its fetches. Those that can't have arrived yet then fail instead of being sent.
 //!
@@ -31,7 +32,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use replicator_environment::{Environment, contain_panics};
 use replicator_machine::{FetchMark, PendingFetch};
-use replicator_node::{FetchQueue, Node, NodeError, Requests};
+use replicator_node::{AttemptGuard, FetchQueue, Node, NodeError, Requests};
 use replicator_types::{FetchId, LogIndex};
 use tokio::{
     sync::Notify,
@@ -173,21 +174,24 @@ impl Fetches {
         is_taken_over: bool,
         withdrawal: Arc<Notify>,
     ) {
+        let attempt = Mutex::new(None);
         // Contain panics, or a fetch that causes a panic would crash each new primary in turn.
-        let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over, &withdrawal)).catch_unwind();
+        let sending = AssertUnwindSafe(self.send(id, &fetch, is_taken_over, &withdrawal, &attempt)).catch_unwind();
         let panicked =
             |_| (encode_error("the node's program panicked, which is a bug; its log says where", true), None);
         let (answer, _turn) = contain_panics(sending).await.unwrap_or_else(panicked);
         self.log_answer(id, answer).await;
     }
 
-    /// Parses and sends a fetch, and returns its encoded result, like [`Sender::send`].
+    /// Parses and sends a fetch, and returns its encoded result, like [`Sender::send`]. `attempt` has a guard while
+    /// the fetch is marked as sent.
     async fn send(
         &self,
         id: FetchId,
         fetch: &PendingFetch,
         is_taken_over: bool,
         withdrawal: &Notify,
+        attempt: &Mutex<Option<AttemptGuard>>,
     ) -> (Bytes, Option<Turn<'_>>) {
         let request = match FetchRequest::parse(&fetch.request) {
             Ok(request) => request,
@@ -198,7 +202,7 @@ impl Fetches {
             self.sender.wait_until_allowed(id, &request).await;
         }
         let mark = Mutex::new(fetch.mark);
-        let mark_sent = |is_sent| self.log_mark(id, &mark, is_sent).boxed();
+        let mark_sent = |is_sent| self.log_mark(id, &mark, attempt, is_sent).boxed();
         let state = loop {
             match self.requests.current(Instant::now() + crate::DEADLINE).await {
                 Ok(state) => break state,
@@ -211,12 +215,22 @@ impl Fetches {
 
     /// Replaces `mark` with a new random mark, locally and by a compare-and-set in the log. Returns false if the
     /// compare-and-set fails. Retries after errors.
-    async fn log_mark(&self, fetch: FetchId, mark: &Mutex<FetchMark>, is_sent: bool) -> bool {
+    async fn log_mark(
+        &self,
+        fetch: FetchId,
+        mark: &Mutex<FetchMark>,
+        attempt: &Mutex<Option<AttemptGuard>>,
+        is_sent: bool,
+    ) -> bool {
+        let guard = if is_sent { Some(self.queue.begin_attempt().await) } else { None };
         let to = FetchMark::new(is_sent, u64::from_le_bytes(self.environment.random()));
         let from = std::mem::replace(&mut *lock(mark), to);
         loop {
             match self.queue.mark(fetch, from, to).await {
-                Ok(has_mark) => return has_mark,
+                Ok(has_mark) => {
+                    *lock(attempt) = guard;
+                    return has_mark;
+                }
                 Err(error) => tracing::debug!(%error, "the mark of a request of the module isn't logged yet"),
             }
             tokio::time::sleep(LOG_AGAIN).await;

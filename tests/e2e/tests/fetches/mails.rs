@@ -1,8 +1,8 @@
-//! Many mails to a host with a rate limit, while the primary is killed twice.
+//! Sends mails while the primary changes.
 
 use std::{
     collections::BTreeMap,
-    env,
+    env, fs,
     time::{Duration, Instant},
 };
 
@@ -115,6 +115,45 @@ fn mails_to_a_limited_host_survive_two_failovers() {
         cluster.verify().await?;
         println!("{count} mails took {:.0?}", began.elapsed());
         check(&inbox.borrow(), count, &serde_json::from_value(failed)?)
+    });
+}
+
+#[test]
+fn planned_handover_waits_for_the_answer_to_a_mail() {
+    scenario(async |s| {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let (host, secret) = (listener.local_addr()?, s.file("mail.key", SECRET)?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let mut cluster = s.prepare_with(3, 0, &settings).await?;
+        cluster.start_all().await?;
+        cluster.init(&module("mailer"), &[]).await?;
+        for (count, is_stop) in [(1, false), (2, true)] {
+            cluster.wait_all_serve().await?;
+            let primary = cluster.wait_primary().await?;
+            let (log, since) = (cluster[primary].log.clone(), cluster[primary].log_bytes());
+            cluster.replicator(&["call", "send", &format!("http://{host}/send"), "1", TEXT]).await?.exits(0)?;
+            let (mut stream, _) = listener.accept().await?;
+            read_http_request(&mut stream).await?;
+            let answer = async {
+                wait_until("the primary waits", async || {
+                    fs::read_to_string(&log)?[since..].find("waits for the answers").context("it doesn't")
+                })
+                .await?;
+                anyhow::Ok(stream.write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n").await?)
+            };
+            let successor = cluster[cluster.others(primary)[0]].name.clone();
+            let hand_over = async {
+                match is_stop {
+                    true => cluster[primary].shut_down().await,
+                    false => cluster.replicator(&["member", "transfer", &successor]).await?.exits(0).map(drop),
+                }
+            };
+            tokio::try_join!(hand_over, answer)?;
+            let answered = cluster.replicator(&["query", "answered"]).await?.exits(0)?.json()?;
+            let failed = cluster.replicator(&["query", "failed"]).await?.exits(0)?.json()?;
+            ensure!(answered == count && failed == json!({}), "{answered} have an answer, and {failed} have failed");
+        }
+        Ok(())
     });
 }
 
