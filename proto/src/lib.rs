@@ -26,6 +26,11 @@ pub mod replicator {
 #[cfg(feature = "grpc")]
 pub const WAITING_KEY: &str = "replicator-waiting";
 
+/// gRPC metadata key by which the caller of `Query` says that it compares the responses of several replicas. The
+/// query's seed is then all zeros, so that its random numbers are the same on every replica.
+#[cfg(feature = "grpc")]
+pub const VOTE_KEY: &str = "replicator-vote";
+
 #[cfg(feature = "grpc")]
 mod error;
 

@@ -7,7 +7,7 @@ use futures::{FutureExt, Stream, StreamExt, stream::FuturesUnordered};
 use replicator_environment::{MemoryFull, contain_panics};
 use replicator_node::{CallerId, Node, NodeError, QueryAnswer, QueryRequest, ReadConsistency};
 use replicator_proto::replicator::v1::{self as pb, query_result};
-use replicator_types::{Lineage, LogIndex, User};
+use replicator_types::{Lineage, LogIndex, Seed, User};
 use tonic::{Status, Streaming};
 
 use super::{
@@ -56,19 +56,32 @@ pub async fn query(
     query: pb::QueryRequest,
     deadline: Instant,
 ) -> Result<pb::QueryResponse, pb::Error> {
+    query_with_seed(node, user, audience, caller, query, None, deadline).await
+}
+
+/// Like [`query`], but with `seed` for the query's random numbers. Without a `seed`, the node draws a new seed.
+pub async fn query_with_seed(
+    node: &Node,
+    user: Option<User>,
+    audience: Audience,
+    caller: CallerId,
+    query: pb::QueryRequest,
+    seed: Option<Seed>,
+    deadline: Instant,
+) -> Result<pb::QueryResponse, pb::Error> {
     let (mut read, must_see) = parse(node, user, query)?;
     // The query may stay queued after its call has ended, so account for its payload separately. Copy the payload, so
     // that it doesn't pin a larger message buffer.
     let counted = node.requests.client_memory().count(Bytes::copy_from_slice(&read.request));
     read.request = counted.map_err(|full| errors::error_with_details(node, full.into()))?;
-    if must_see == ReadConsistency::Acknowledged {
+    if must_see == ReadConsistency::Acknowledged && seed.is_none() {
         return query_response(node, audience, node.reads.query_one(caller, read, deadline).await);
     }
     node.requests
         .wait_for_consistency(must_see, deadline)
         .await
         .map_err(|error| errors::error_with_details(node, error))?;
-    let mut answers = node.reads.query(caller, &[read], deadline).await;
+    let mut answers = node.reads.query_with_seed(caller, &[read], seed, deadline).await;
     query_response(node, audience, answers.pop().expect("one read has one answer"))
 }
 

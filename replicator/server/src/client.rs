@@ -11,8 +11,11 @@ use replicator_calls::current_state;
 use replicator_environment::ConnectionOrigin;
 use replicator_machine::Command;
 use replicator_node::{CallerId, Node, NodeError};
-use replicator_proto::replicator::v1::{self as pb, replicator_service_server::ReplicatorService};
-use replicator_types::{SessionId, User};
+use replicator_proto::{
+    VOTE_KEY,
+    replicator::v1::{self as pb, replicator_service_server::ReplicatorService},
+};
+use replicator_types::{Seed, SessionId, User};
 use tonic::{Request, Response, Status, Streaming, codegen::http::HeaderMap};
 
 use super::{
@@ -45,6 +48,8 @@ pub(super) struct CallContext {
     caller: CallerId,
     /// The caller's IP network, for the quota of anonymous sessions. `None` unless the caller is anonymous.
     network: Option<IpAddr>,
+    /// The seed for a query's random numbers, if all replicas must use the same seed.
+    seed: Option<Seed>,
 }
 
 impl ClientApi {
@@ -86,6 +91,7 @@ impl ClientApi {
             user: caller.user,
             caller: id,
             network,
+            seed: headers.contains_key(VOTE_KEY).then(Seed::default),
         }
     }
 
@@ -118,7 +124,8 @@ impl ClientApi {
         call: CallContext,
         request: pb::QueryRequest,
     ) -> Result<pb::QueryResponse, Status> {
-        Ok(query::query(&self.node, call.user, call.audience, call.caller, request, call.deadline).await?)
+        let CallContext { user, audience, caller, seed, deadline, .. } = call;
+        Ok(query::query_with_seed(&self.node, user, audience, caller, request, seed, deadline).await?)
     }
 
     /// Renews an anonymous `session`, or counts it against this node's quota if it is new here: it may have been opened

@@ -1,7 +1,10 @@
 //! A request or a query that is sent to all replicas, so that their answers can be compared.
 
 use bytes::Bytes;
-use replicator_proto::replicator::v1::{Consistency, QueryResponse};
+use replicator_proto::{
+    VOTE_KEY,
+    replicator::v1::{Consistency, QueryResponse},
+};
 
 use super::{Ballot, Vote, ask_all, count, is_outcome};
 use crate::{
@@ -55,7 +58,7 @@ impl Client {
     ///
     /// The replicas are the voters in the cluster's status, or the configured endpoints if no node responds. Each is
     /// retried until the client's deadline, or for one more second once a majority agrees. Only the module's replies
-    /// are compared. Concurrent writes can make correct replicas differ.
+    /// are compared. Concurrent writes can make correct replicas differ. The query gets fixed random numbers.
     ///
     /// ```no_run
     /// # async fn example(client: replicator_client::Client) -> replicator_client::Result<()> {
@@ -81,7 +84,8 @@ impl Client {
         }
         let (query, lineage) = self.query_request(request.into(), consistency, session);
         let ask = |channel| {
-            let query = query.clone();
+            let mut query = tonic::Request::new(query.clone());
+            query.metadata_mut().insert(VOTE_KEY, 1.into());
             async move { service(channel).query(query).await }
         };
         let deadline = after(self.deadline());

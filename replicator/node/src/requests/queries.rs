@@ -106,7 +106,8 @@ impl Reads {
     /// slice, are then evaluated individually.
     async fn answer_singles(&self, caller: CallerId, singles: Vec<SingleRead>, deadline: Instant) {
         let reads = || singles.iter().map(|single| single.read.clone()).collect();
-        let answers = if singles.len() > 1 { self.answer_first(caller, reads(), deadline).await } else { Vec::new() };
+        let answers =
+            if singles.len() > 1 { self.answer_first(caller, reads(), None, deadline).await } else { Vec::new() };
         let mut answers = answers.into_iter();
         let mut rest = Vec::new();
         for single in singles {
@@ -122,7 +123,7 @@ impl Reads {
     async fn answer_single(&self, SingleRead { caller, read, deadline, mut answer }: SingleRead, is_long: bool) {
         let answered = async {
             if !is_long
-                && let Some(Some(answered)) = self.answer_first(caller, vec![read.clone()], deadline).await.pop()
+                && let Some(Some(answered)) = self.answer_first(caller, vec![read.clone()], None, deadline).await.pop()
             {
                 return answered;
             }
@@ -138,10 +139,22 @@ impl Reads {
     /// Evaluates `reads` on this replica's applied state, which may be stale: call [`Requests::wait_for_consistency`]
     /// first. Returns one result per read, in order. Reads that miss `deadline` get an error.
     pub async fn query(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
+        self.query_with_seed(caller, reads, None, deadline).await
+    }
+
+    /// Like [`Self::query`], but all reads get `seed` for their random numbers. Without a `seed`, each read gets a
+    /// new seed.
+    pub async fn query_with_seed(
+        &self,
+        caller: CallerId,
+        reads: &[QueryRequest],
+        seed: Option<Seed>,
+        deadline: Instant,
+    ) -> Vec<QueryAnswer> {
         if let Err(error) = self.requests.wait_for_replay(deadline).await {
             return vec![Err(error); reads.len()];
         }
-        let mut answers = self.answer(caller, reads, deadline).await;
+        let mut answers = self.answer(caller, reads, seed, deadline).await;
         // A lagging replica can't distinguish a new session from an expired session. Catch up, and retry those reads.
         let is_unknown =
             |answer: &QueryAnswer| matches!(answer, Err(NodeError::Refused(RequestRefusal::SessionExpired)));
@@ -149,7 +162,7 @@ impl Reads {
         if !unknown.is_empty() {
             let again: Vec<QueryRequest> = unknown.iter().map(|&read| reads[read].clone()).collect();
             let answered = match self.requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await {
-                Ok(()) => self.answer(caller, &again, deadline).await,
+                Ok(()) => self.answer(caller, &again, seed, deadline).await,
                 Err(error) => vec![Err(error); again.len()],
             };
             for (read, answer) in unknown.into_iter().zip(answered) {
@@ -159,11 +172,17 @@ impl Reads {
         answers
     }
 
-    async fn answer(&self, caller: CallerId, reads: &[QueryRequest], deadline: Instant) -> Vec<QueryAnswer> {
-        let answers = self.answer_brief(caller, reads, deadline).await;
+    async fn answer(
+        &self,
+        caller: CallerId,
+        reads: &[QueryRequest],
+        seed: Option<Seed>,
+        deadline: Instant,
+    ) -> Vec<QueryAnswer> {
+        let answers = self.answer_brief(caller, reads, seed, deadline).await;
         let long = reads.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
-        let long: Vec<_> =
-            long.map(|(read, _)| self.answer_long(caller, read, self.draw_seed(), true, deadline)).collect();
+        let next_seed = || seed.unwrap_or_else(|| self.draw_seed());
+        let long: Vec<_> = long.map(|(read, _)| self.answer_long(caller, read, next_seed(), true, deadline)).collect();
         let mut long = join_all(long).await.into_iter().map(|evaluated| evaluated.result);
         answers.into_iter().filter_map(|answer| answer.or_else(|| long.next())).collect()
     }
@@ -173,13 +192,15 @@ impl Reads {
         &self,
         caller: CallerId,
         reads: &[QueryRequest],
+        seed: Option<Seed>,
         deadline: Instant,
     ) -> Vec<Option<QueryAnswer>> {
-        let mut answers = self.answer_first(caller, reads.to_vec(), deadline).await;
+        let mut answers = self.answer_first(caller, reads.to_vec(), seed, deadline).await;
         if answers.len() < reads.len() {
             // Split the remaining reads into groups of the size that just fit into one time slice.
             let groups = reads[answers.len()..].chunks(answers.len());
-            let answered = join_all(groups.map(|group| Box::pin(self.answer_brief(caller, group, deadline)))).await;
+            let answered =
+                join_all(groups.map(|group| Box::pin(self.answer_brief(caller, group, seed, deadline)))).await;
             answers.extend(answered.into_iter().flatten());
         }
         answers
@@ -191,9 +212,10 @@ impl Reads {
         &self,
         caller: CallerId,
         reads: Vec<QueryRequest>,
+        seed: Option<Seed>,
         deadline: Instant,
     ) -> Vec<Option<QueryAnswer>> {
-        let (count, seeds) = (reads.len(), reads.iter().map(|_| self.draw_seed()).collect());
+        let (count, seeds) = (reads.len(), reads.iter().map(|_| seed.unwrap_or_else(|| self.draw_seed())).collect());
         match self.send_to_machine(Turn::Awaited(caller), reads, seeds, deadline).await {
             Ok(answered) => answered.into_iter().map(|answered| Some(answered?.result)).collect(),
             Err(error) => vec![Some(Err(error)); count],
