@@ -141,7 +141,9 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
 pub fn judge(report: &Report) -> Result<(), Failure> {
     let told = |finding: Finding| {
         let results = report.results.iter().filter(|result| result.finding == finding);
-        results.map(|result| result.name).collect::<Vec<_>>().join(", ")
+        let mut names = Vec::from_iter(results.map(|result| result.name));
+        names.dedup();
+        names.join(", ")
     };
     if report.has(Finding::Refused) {
         return Err(anyhow!("the module is refused: see {}", told(Finding::Refused)).into());

@@ -131,14 +131,15 @@ impl<'a> Columns<'a> {
         let (column, written) = (id.column(self.tables), self.written.get(&id));
         let forms = || written.into_iter().flatten().flatten().copied();
         let declared = column.declared_type.to_ascii_lowercase();
+        // The type `any` declares that the rows have different forms, as in a table of keys and values.
+        if declared == "any" {
+            return None;
+        }
         // A column that also gets free values, such as the value of a setting, isn't a column of times or decimals.
         let shared = forms().min().filter(|_| forms().all(|form| form != Form::Other));
         // Rows that no statement writes come from migrations, imports or operators.
-        let by_schema = || {
-            let by_type = ["datetime", "timestamp"].contains(&&*declared).then_some(Form::SqliteText);
-            column.default.as_deref().and_then(uses::form_of_expression).or(by_type).filter(|_| written.is_none())
-        };
-        let form = match shared.or_else(by_schema) {
+        let by_default = || column.default.as_deref().and_then(uses::form_of_expression).filter(|_| written.is_none());
+        let form = match shared.or_else(by_default) {
             None if declared.contains("int") => Form::Number,
             form => form?,
         };

@@ -49,7 +49,7 @@ fn mixed_forms_are_found() {
         ("select 1 from visit v where ?2 < v.at_text and id = ?1 | 1 TIME", "parameter 2 is a `Time`"),
         ("select 1 from visit where at_text not between :a and :b | x NOW_MS", "parameter 2 is in milliseconds"),
         ("select 1 from visit where at_ms > current_timestamp", "the column at_ms is a number"),
-        ("select 1 from offer where seen < ? | ISO", "the column seen"),
+        ("update offer set seen = current_timestamp; select 1 from offer where seen < ? | ISO", "the column seen"),
         ("select 1 from offer where at_s < ? | TIME", "Multiply the seconds"),
         (
             "insert into visit (note) values (?) | ISO; select 1 from visit where note > datetime('now', '-1 day')",
@@ -89,6 +89,9 @@ fn statements_that_compare_rightly_pass() {
         "insert into visit (at_text) values (?) | ISO; select 1 from visit where at_text < ? | ISO",
         "select unixepoch(at_text) * 1000 as at_text from visit group by 1 having unixepoch(at_text) * 1000 < ? | TIME",
         "update visit set at_ms = at_text > current_timestamp",
+        "select 1 from offer where seen < ? | ISO",
+        "insert into setting values ('run', ?) | TIME; insert into setting values ('day', date())",
+        "with day(at_ms) as (select date(at_ms / 1000, 'unixepoch') from visit) select 1 from day where at_ms >= date()",
         "insert into visit (note) values (?) | 1.5; insert into visit (note) values (?) | tea; select 1 from visit order by note",
         "insert into offer (price, amount) values (?1, ?1) | 120.00; select 1 from offer where price = ?1 and amount < ?1 and cast(price as real) < ?1 order by amount | 30.5",
     ] {

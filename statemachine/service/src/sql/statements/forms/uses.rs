@@ -194,7 +194,7 @@ struct Finder<'a> {
     tables: &'a [Table],
     /// The tables that the statement names, each by its name and by its alias.
     named: Vec<(String, usize)>,
-    /// The names after `as`, which may hide a column.
+    /// The names after `as`, and the columns of common table expressions. Each may hide a column of a table.
     aliases: Vec<String>,
     uses: Vec<Use>,
 }
@@ -213,6 +213,10 @@ impl Finder<'_> {
         for (at, node) in nodes.iter().enumerate() {
             let word = |offset: usize| unquoted(nodes.get(at + offset).map_or("", Node::word));
             match (node, self.table(node)) {
+                // The column list in `with NAME (COLUMNS) as (…)`.
+                (Node::Group(names), _) if word(1) == "as" && matches!(nodes.get(at + 2), Some(Node::Group(_))) => {
+                    self.aliases.extend(names.iter().map(|name| unquoted(name.word())));
+                }
                 (Node::Group(inner), _) => self.find_names(inner),
                 (_, Some(table)) => {
                     self.named.extend([word(0), word(if word(1) == "as" { 2 } else { 1 })].map(|name| (name, table)));
