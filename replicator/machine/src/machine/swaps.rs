@@ -3,7 +3,10 @@
 //! All methods here panic before the genesis entry.
 
 use bytes::Bytes;
-use replicator_module::{limits::Limit, outcome::RequestResult};
+use replicator_module::{
+    limits::Limit,
+    outcome::{Outcome, RequestResult},
+};
 use replicator_runtime::{Halt, Rehearsal, Setup, SharedModule, StateReader, SwapError};
 use replicator_types::{FEATURE_LEVEL, ModuleHash, Seed, User};
 
@@ -93,6 +96,16 @@ impl Machine {
         let Ok(changed) = state.with_app_config(config) else { return Ok(None) };
         let swap = changed.swap(state.application.compiled_module(), changed.level, setup);
         Ok(Some(state.application.rehearse(swap)?))
+    }
+
+    /// Replaces the configuration without a log entry. This state machine then diverges from the cluster. Returns
+    /// false, and keeps the old configuration, if `config` is rejected.
+    ///
+    /// # Errors
+    /// If this host can't perform the swap.
+    pub fn try_app_config(&mut self, config: &Bytes) -> Result<bool, Halt> {
+        let seed = self.trial_setup(0).seed;
+        Ok(matches!(self.expect_state().set_app_config(seed, config)?, Outcome::AppConfigSet))
     }
 
     /// Starts exporting the module's logical state, as for a swap. The module runs on a fork, so the state doesn't

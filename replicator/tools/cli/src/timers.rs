@@ -24,7 +24,7 @@ use super::{
 };
 
 /// The reserved user whose calls can list and end a module's timers.
-pub(crate) const OPERATOR: &str = "operator:timers";
+pub(crate) const OPERATOR: &str = replicator_offline::TIMERS_USER;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

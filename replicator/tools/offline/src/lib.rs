@@ -55,14 +55,14 @@ pub use in_memory_history::InMemoryHistory;
 pub use outdated_sdk::{REBUILD_ADVICE, has_outdated_sdk};
 pub use point_in_time::PointInTime;
 pub use recording::Recording;
-pub use rehearsal::{Rehearsal, rehearse};
+pub use rehearsal::{Rehearsal, rehearse, rehearse_app_config};
 pub use replay::{Progress, Replay};
 pub use replicator_routes::wire::read_response;
 pub use service_call::ServiceCall;
 pub use shown::{ShownCall, ShownEntry};
 pub use state::{
     Collection, IS_CONTENTLESS, IS_DATA, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
-    StateDifferences, Table, quoted,
+    StateDifferences, TIMERS_USER, Table, quoted,
 };
 pub use tally::Tally;
 pub use visitors::{VISITOR_ADVICE, ignores_visitors};

@@ -10,7 +10,8 @@ use replicator_machine::{Machine, ModuleSource};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, workflows::WaitingRuns,
+    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, has_workflows,
+    state::find_unknown_timers, workflows::WaitingRuns,
 };
 
 /// The result of [`rehearse`].
@@ -72,6 +73,30 @@ pub fn rehearse(
     Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 
+/// Replays `history` up to `until`, and simulates a change of the configuration to `config` there. Returns the
+/// variables that would be lost, and the workflow runs whose past depends on the old configuration. Finds no runs if
+/// the module rejects `config`.
+///
+/// # Errors
+/// If the history can't be replayed.
+pub fn rehearse_app_config(
+    history: &dyn History,
+    config: &Bytes,
+    until: LogIndex,
+    progress: Progress<'_>,
+) -> Result<(Losses, StrandedRuns), OfflineError> {
+    let mut replay = Replay::begin(history, until, history.modules())?;
+    replay.run_to(until, progress)?;
+    let mut machine = replay.machine;
+    let losses = Losses { migrates: false, list: crate::check::find_lost_variables(&mut machine)? };
+    let has_runs = has_workflows(&machine.stats().module_description);
+    let stranded = match has_runs && machine.try_app_config(config).map_err(OfflineError::Query)? {
+        true => StrandedRuns::find(&mut machine)?,
+        false => StrandedRuns::default(),
+    };
+    Ok((losses, stranded))
+}
+
 /// Finds the data that a swap loses or endangers, and the workflow runs that can't resume. `written` and `waiting` come
 /// from the old module. `kept` is the snapshot of the new module, which `machine` now runs.
 pub(crate) fn assess_takeover(
@@ -83,6 +108,7 @@ pub(crate) fn assess_takeover(
     let mut risks = Vec::from_iter(waiting.find_risk(&machine));
     let stranded = waiting.check(&mut machine)?;
     risks.extend(crate::check::find_risks(kept, &mut machine)?);
+    risks.extend(find_unknown_timers(kept, &mut machine)?);
     drop(machine); // Frees its memory for the comparison.
     let mut losses = Losses::between(written, kept)?;
     losses.list.extend(risks);

@@ -115,7 +115,7 @@ impl StrandedRuns {
     }
 
     /// Replays all waiting runs with the machine's module, and returns the findings.
-    fn find(machine: &mut Machine) -> Result<Self, OfflineError> {
+    pub(crate) fn find(machine: &mut Machine) -> Result<Self, OfflineError> {
         let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
         loop {
             let query =

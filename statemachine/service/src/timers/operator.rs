@@ -1,6 +1,6 @@
 //! Lets operators list timers and end them (`replicator timers`; docs/reference/guest-abi.md has the requests).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::Value;
@@ -22,6 +22,9 @@ struct List<'a> {
     /// Number of the matching timers, including those that aren't listed.
     total: usize,
     timers: Vec<Listed<'a>>,
+    /// For each method that this version of the service lacks, the number of its matching timers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unknown: BTreeMap<&'a str, usize>,
 }
 
 #[derive(Serialize)]
@@ -39,20 +42,23 @@ struct Listed<'a> {
 impl Timers {
     /// Handles the query `{"$timers": {"method": …, "ids": […], "limit": …}}`. Lists failing timers first, then
     /// repeating timers, then the rest, each group by due time.
-    pub(crate) fn list(&self, query: &[u8]) -> String {
+    pub(crate) fn list(&self, query: &[u8], methods: Option<TimerMethods>) -> String {
         let query = parse(query);
         let Some(query) = query.get("$timers") else { return invalid() };
         let (method, limit) = (query["method"].as_str(), query["limit"].as_u64().unwrap_or(LISTED_MAX).min(LISTED_MAX));
         let ids: Option<BTreeSet<u64>> =
             query["ids"].as_array().map(|ids| ids.iter().filter_map(Value::as_u64).collect());
         let calls = self.calls.iter().filter(|(timer, _)| ids.as_ref().is_none_or(|ids| ids.contains(&timer.number)));
-        let mut list = List { total: 0, timers: Vec::new() };
+        let mut list = List { total: 0, timers: Vec::new(), unknown: BTreeMap::new() };
         let mut groups: [Vec<Listed<'_>>; 3] = Default::default();
         for (timer, call) in calls.filter(|(_, call)| method.is_none_or(|name| name == method_of(call))) {
             let details = self.details.get(&timer.number).filter(|details| details.every_us > 0);
             let failure = self.failures.get(timer.number);
             let group = &mut groups[if failure.is_some() { 0 } else { 2 - usize::from(details.is_some()) }];
             list.total += 1;
+            if methods.is_some_and(|methods| arguments_of(call, methods).is_none()) {
+                *list.unknown.entry(method_of(call)).or_default() += 1;
+            }
             if (group.len() as u64) < limit {
                 let schedule = details.and_then(|details| details.schedule.as_deref());
                 group.push(Listed {

@@ -133,3 +133,65 @@ fn swap_asks_before_it_drops_variables_or_timers_and_schedules_follow_the_code()
         Ok(())
     });
 }
+
+/// A service whose request `book` sets the timer `NAME`, and whose workflow reads the configuration before it waits.
+const HOTEL: &str = r#"import { configuration, query, request, service, sql, t, timer } from "replicator";
+import { signal, workflow } from "replicator/workflows";
+const config = configuration({ price: t.int.optional(), isApproved: t.boolean.optional() });
+const approved = signal("approved", t.boolean);
+const confirm = workflow({}, async (cx) => {
+  sql`update counter set value = ${config().price ?? 1}`.run();
+  if (!config().isApproved) await cx.waitFor(approved);
+  await cx.sleep(86_400_000);
+});
+const NAME = timer({}, () => {});
+const methods = {
+  book: request({}, (cx) => void cx.after(86_400_000, NAME, {})),
+  pay: request({}, (cx) => void cx.start(confirm, {}, { id: "first" })),
+  value: query({}, t.int, () => sql`select value from counter`.one(t.int)),
+  roll: query({}, t.number, () => Math.random()),
+};
+export default service({ app: "hotel", methods, timers: { NAME }, workflows: { confirm } });"#;
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_numbers() {
+    scenario(async |s| {
+        let app = Folder::new(s, "hotel").await?;
+        app.write("app.ts", HOTEL.replace("NAME", "release"))?;
+        let first = build(&app, "first", &[]).await?;
+        app.write("app.ts", HOTEL.replace("NAME", "expire"))?;
+        let renamed = build(&app, "renamed", &[]).await?;
+        app.write(
+            "app.ts",
+            r#"import { service } from "replicator"; export default service({ app: "hotel", methods: {} });"#,
+        )?;
+        let without_timers = build(&app, "without_timers", &[]).await?;
+        let cluster = s.cluster(3, Path::new(&first)).await?;
+
+        let roll = async || anyhow::Ok(cluster.replicator(&["query", "roll"]).await?.exits(0)?.stdout.clone());
+        ensure!(roll().await? != roll().await?);
+        cluster.replicator(&["query", "--vote", "roll"]).await?.exits(0)?;
+
+        cluster.replicator(&["call", "book"]).await?.exits(0)?;
+        let saved = s.dir().join("saved").display().to_string();
+        for module in [&renamed, &without_timers] {
+            let activated = cluster.replicator(&["module", "activate", module, "--save-dir", &saved]).await?;
+            activated.exits(1)?.complains_of(&["release: 1 waiting timer", "--yes"])?;
+        }
+
+        cluster.replicator(&["call", "pay"]).await?.exits(0)?;
+        wait_until_within(STEP_MAX, "the run waits for its approval", async || {
+            ensure!(cluster.replicator(&["query", "value"]).await?.exits(0)?.stdout.trim() == "1");
+            Ok(())
+        })
+        .await?;
+        let price = s.file("price.json", r#"{"price": 2}"#)?.display().to_string();
+        needs_yes(&cluster, &["app-config", &price], "with other values", &["app-config"]).await?;
+        let approved = s.file("approved.json", r#"{"isApproved": true}"#)?.display().to_string();
+        let stranding = cluster.replicator(&["app-config", &approved, "--yes"]).await?;
+        stranding.exits(1)?.complains_of(&["can't continue 1 waiting run", "--strand-runs"])?;
+        cluster.replicator(&["app-config", &approved, "--yes", "--strand-runs"]).await?.exits(0)?;
+        Ok(())
+    });
+}

@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use anyhow::ensure;
+use bytes::Bytes;
 use clap::Args;
 use replicator_proto::replicator::v1 as pb;
 use serde_json::{Value, json};
@@ -10,7 +12,7 @@ use crate::{
     ClusterArgs, Failure,
     confirmation::{Question, confirm_loss},
     module::{
-        losses::{download_lost_variables, losses_text},
+        losses::{changed_past_text, check_app_config, losses_text, stranded_text},
         nodes::{Admin, Nodes},
     },
     output,
@@ -18,6 +20,8 @@ use crate::{
 
 /// Timeout of one RPC, which covers a rehearsal on a copy of the state and the swap itself.
 const SWAP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How an author keeps a change of the configuration out of the past of waiting runs.
+const ARGUMENT_ADVICE: &str = "pass the setting to new runs as an argument of `cx.start`";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -28,14 +32,17 @@ configuration too.")]
 pub struct AppConfigArgs {
     /// The whole new configuration, as for `replicator init --app-config`
     file: Option<PathBuf>,
-    /// Go on without asking, also if variables are lost or the service may ignore the change
+    /// Go on without asking, also if variables are lost, waiting runs change, or the service may ignore the change
     #[arg(short, long, requires = "file")]
     yes: bool,
+    /// Go on although waiting runs of workflows don't fit the configuration. They wait for one that fits
+    #[arg(long, requires = "file")]
+    strand_runs: bool,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
 
-pub(crate) async fn run(AppConfigArgs { file, yes, cluster }: AppConfigArgs) -> Result<(), Failure> {
+pub(crate) async fn run(AppConfigArgs { file, yes, strand_runs, cluster }: AppConfigArgs) -> Result<(), Failure> {
     let get = async |mut admin: Admin| admin.get_app_config(pb::GetAppConfigRequest {}).await;
     let current = cluster.call_any_replica(get).await?.app_config;
     let Some(file) = file else {
@@ -51,7 +58,7 @@ pub(crate) async fn run(AppConfigArgs { file, yes, cluster }: AppConfigArgs) -> 
     let mut is_changed = false;
     if app_config != current {
         if let Some(interface) = &interface
-            && let Some(doubt) = find_doubt(&cluster, interface).await
+            && let Some(doubt) = find_doubt(&cluster, interface, &app_config, strand_runs).await?
         {
             confirm_loss(cluster.format(), &doubt, yes, &Question::GO_ON)?;
         }
@@ -68,16 +75,38 @@ pub(crate) async fn run(AppConfigArgs { file, yes, cluster }: AppConfigArgs) -> 
     })
 }
 
-/// Returns what the operator must accept before the service with this `interface` gets another configuration.
-async fn find_doubt(cluster: &ClusterArgs, interface: &Value) -> Option<String> {
+/// Returns what the operator must accept before the service with this `interface` gets `config`. Fails if waiting
+/// workflow runs couldn't resume, unless `strand_runs` is set.
+async fn find_doubt(
+    cluster: &ClusterArgs,
+    interface: &Value,
+    config: &Bytes,
+    strand_runs: bool,
+) -> anyhow::Result<Option<String>> {
     if interface["language"] != "typescript" {
         let ignored = "the service has no #[configure] method, so its state won't get the new values: the stored state \
                        replaces the result of #[init]. First activate a version that has such a method";
-        return (interface["configure"] != true).then(|| ignored.to_owned());
+        return Ok((interface["configure"] != true).then(|| ignored.to_owned()));
     }
-    match download_lost_variables(cluster).await {
-        Ok(losses) if losses.list.is_empty() => None,
-        Ok(losses) => Some(format!("the change loses this data:\n{}", losses_text(&losses).trim_end())),
-        Err(failure) => Some(format!("can't find out whether data is lost: {}", failure.message())),
+    let (losses, runs) = match check_app_config(cluster, config).await {
+        Ok(found) => found,
+        Err(failure) => {
+            return Ok(Some(format!(
+                "can't find out whether data is lost, or waiting runs fail: {}",
+                failure.message()
+            )));
+        }
+    };
+    if let Some(text) = stranded_text(&runs) {
+        ensure!(
+            strand_runs,
+            "with this configuration, {text}\nWait until they have ended, and {ARGUMENT_ADVICE}. \
+             --strand-runs goes on anyway"
+        );
+        output::print_remark(cluster.format(), &text);
     }
+    let lost =
+        (!losses.list.is_empty()).then(|| format!("the change loses this data:\n{}", losses_text(&losses).trim_end()));
+    let doubts = Vec::from_iter(lost.into_iter().chain(changed_past_text(&runs, ARGUMENT_ADVICE)));
+    Ok((!doubts.is_empty()).then(|| doubts.join("\n")))
 }

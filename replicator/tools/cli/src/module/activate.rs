@@ -152,7 +152,7 @@ impl SwitchArgs {
     /// Warns about waiting workflow runs whose past calls differ in the new module. Fails if the module can't resume
     /// all runs, unless `--strand-runs` is given.
     fn check_runs(&self, LossCheck { rehearsal, .. }: &LossCheck) -> anyhow::Result<()> {
-        changed_past_text(&rehearsal.stranded)
+        changed_past_text(&rehearsal.stranded, VERSION_ADVICE)
             .iter()
             .for_each(|text| output::print_remark(self.cluster.format(), text));
         let Some(text) = stranded_text(&rehearsal.stranded) else { return Ok(()) };

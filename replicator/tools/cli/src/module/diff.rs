@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     differing_parts::DifferingParts,
-    losses::{changed_past_text, losses_json, losses_text, stranded_text},
+    losses::{VERSION_ADVICE, changed_past_text, losses_json, losses_text, stranded_text},
     online::{Reach, Replica},
 };
 use crate::{
@@ -163,7 +163,8 @@ pub(super) fn text(compared: &ModuleComparison, took: Duration) -> String {
         (_, true) => "data:    an activation would keep all of it\n".to_owned(),
         (_, false) => format!("data:    an activation would lose:\n{}", losses_text(&compared.losses)),
     };
-    let runs = stranded_text(&compared.stranded).into_iter().chain(changed_past_text(&compared.stranded));
+    let runs =
+        stranded_text(&compared.stranded).into_iter().chain(changed_past_text(&compared.stranded, VERSION_ADVICE));
     let runs: String = runs.map(|runs| format!("runs:    {runs}\n")).collect();
     let mut text = format!(
         "active:  {} ({})

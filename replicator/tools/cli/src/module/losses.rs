@@ -10,8 +10,8 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use replicator_machine::keep_memory_once;
 use replicator_offline::{
-    DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, Replay, StrandedRuns,
-    check::find_lost_variables, rehearse,
+    DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, StrandedRuns, rehearse,
+    rehearse_app_config,
 };
 use replicator_types::{LogIndex, ModuleHash};
 use serde_json::{Value, json};
@@ -52,17 +52,15 @@ async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica),
     }
 }
 
-/// Downloads the cluster's state, and returns the changed variables that a new instance of its module would lack.
-pub(crate) async fn download_lost_variables(cluster: &ClusterArgs) -> Result<Losses, Failure> {
+/// Downloads the cluster's state, and simulates a change of the configuration to `config` on it.
+pub(crate) async fn check_app_config(cluster: &ClusterArgs, config: &Bytes) -> Result<(Losses, StrandedRuns), Failure> {
     keep_memory_once();
     let (history, replica) = download(cluster).await?;
     replica.release_log().await;
     let until = history.committed().ok_or(OfflineError::Empty)?;
     on_machine_thread(|| {
         let bar = output::bar("looking for losses", until.0 + 1, output::ENTRIES);
-        let mut replay = Replay::begin(&history, until, history.modules())?;
-        replay.run_to(until, &mut |at| bar.set_position(at.0))?;
-        Ok(Losses { migrates: false, list: find_lost_variables(replay.machine())? })
+        Ok(rehearse_app_config(&history, config, until, &mut |at| bar.set_position(at.0))?)
     })
 }
 
@@ -182,7 +180,7 @@ pub(super) fn one_way_text(Rehearsal { old, new, .. }: &Rehearsal) -> Option<Str
 }
 
 /// Lists the waiting workflow runs that the new module can't resume. None if there are none.
-pub(super) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns) -> Option<String> {
+pub(crate) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns) -> Option<String> {
     let runs = output::count(*count, "waiting run");
     (*count > 0).then(|| format!("the module can't continue {runs}:\n  {}", examples.join("\n  ")))
 }
@@ -191,9 +189,9 @@ pub(super) fn stranded_text(StrandedRuns { count, examples, .. }: &StrandedRuns)
 pub(super) const VERSION_ADVICE: &str =
     "give the workflow an optional argument such as `version`, and change its past only for the runs that have it";
 
-/// Lists the past calls and open waits of workflow runs that have other values in the new module. None if there are
-/// none.
-pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
+/// Lists the past calls and open waits of workflow runs that have other values after the swap, and ends with `advice`.
+/// None if there are none.
+pub(crate) fn changed_past_text(runs: &StrandedRuns, advice: &str) -> Option<String> {
     let lines = runs.changed_calls.iter().map(|(call, runs)| {
         let (count, more) =
             (output::count(runs.count, "run"), if runs.count > runs.examples.len() { ", …" } else { "" });
@@ -204,7 +202,7 @@ pub(super) fn changed_past_text(runs: &StrandedRuns) -> Option<String> {
         format!(
             "waiting runs have made these calls with other values than the module would:\n{lines}\
              The calls aren't repeated, and open waits keep their old times, but the runs go on with the new values. \
-             To avoid that, {VERSION_ADVICE}"
+             To avoid that, {advice}"
         )
     })
 }

@@ -172,7 +172,7 @@ pub(super) async fn configure(
     }
     let mut command = replicator_command()?;
     command
-        .arg("app-config")
+        .args(["app-config", "--strand-runs"])
         .args(yes.then_some("--yes"))
         .arg("--endpoints")
         .arg(cluster.replica_endpoints().join(","));

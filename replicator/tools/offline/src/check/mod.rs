@@ -31,9 +31,9 @@ use replicator_types::User;
 
 use crate::{CostliestCall, History, OfflineError, Progress};
 
-pub(crate) use self::tables::{find_forced_backfills, find_risks, finish_backfills};
-pub use self::{
-    tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
+pub use self::tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS};
+pub(crate) use self::{
+    tables::{find_forced_backfills, find_risks, finish_backfills},
     variables::{find_lost_variables, is_typescript},
 };
 

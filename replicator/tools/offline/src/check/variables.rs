@@ -66,8 +66,7 @@ pub(super) fn check<'h>(
 }
 
 /// Whether the module with this `description` is a service in TypeScript.
-#[must_use]
-pub fn is_typescript(description: &str) -> bool {
+pub(crate) fn is_typescript(description: &str) -> bool {
     word(description, "typescript").is_some()
 }
 
@@ -76,7 +75,7 @@ pub fn is_typescript(description: &str) -> bool {
 ///
 /// # Errors
 /// If this host can't run the module.
-pub fn find_lost_variables(machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
+pub(crate) fn find_lost_variables(machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
     let mut changes = Changes::default();
     if is_typescript(&machine.stats().module_description) {
         changes.ask(machine)?;

@@ -41,6 +41,8 @@ pub enum LossKind {
     Risk,
     /// Repeating timers whose method the new version lacks. [`Loss::what`] holds the method.
     Timers,
+    /// One-shot timers whose method the new version lacks. They stay, but fail. [`Loss::what`] holds the method.
+    UnknownTimers,
     /// A top-level variable of a TypeScript service that calls have changed.
     Variable,
 }
@@ -59,6 +61,7 @@ impl LossKind {
             Self::Rows => "rows",
             Self::Risk => "risk",
             Self::Timers => "timers",
+            Self::UnknownTimers => "unknown_timers",
             Self::Variable => "variable",
         }
     }
@@ -88,6 +91,9 @@ impl fmt::Display for Loss {
             LossKind::Column => ["value of this column, which is dropped", "values of this column, which is dropped"],
             LossKind::Rows => ["row", "rows"],
             LossKind::Timers => ["repeated timer, which ends", "repeated timers, which end"],
+            LossKind::UnknownTimers => {
+                ["waiting timer, which fails without this method", "waiting timers, which fail without this method"]
+            }
             LossKind::Variable => return write!(f, "{}: the changes to this variable, which no swap keeps", self.what),
             LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),
         };

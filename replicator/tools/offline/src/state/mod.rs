@@ -20,12 +20,14 @@ use std::{
 use bytes::Bytes;
 use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, prepare};
 
+pub(crate) use self::timers::find_unknown_timers;
 pub use self::{
     collections::{Collection, Table},
     differences::{StateDifference, StateDifferences},
     losses::{Loss, LossKind, Losses},
     packed::Packed,
     tables::{IS_CONTENTLESS, IS_DATA, quoted},
+    timers::TIMERS_USER,
 };
 use crate::{OfflineError, spool::Spool};
 

@@ -1,9 +1,46 @@
-//! Finds the repeating timers that a swap ends, in the snapshots of two versions of a service.
-//! `statemachine/service/src/timers.rs` defines their format.
+//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the one-shot timers whose method
+//! the new version lacks. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashSet, btree_map};
 
-use super::{Loss, LossKind, Packed, packed::Token};
+use replicator_machine::{Machine, QueryOutcome, RequestResult};
+use replicator_types::User;
+use serde_json::Value;
+
+use super::{Loss, LossKind, ModuleState, Packed, packed::Token};
+use crate::OfflineError;
+
+/// The privileged user that may list a service's timers.
+pub const TIMERS_USER: &str = "operator:timers";
+
+/// After a swap, counts by method the one-shot timers that the new module can't run. `machine` runs that module, and
+/// `kept` is its snapshot. A module with timers that was built with release 0.8 reports none.
+pub(crate) fn find_unknown_timers(kept: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
+    let info = kept.module.info();
+    // A service without any timer method keeps the timers, but is never called for them.
+    if !info.wants_timers() {
+        let timers = kept.stream.service_timers().filter(|_| !info.wants_ticks());
+        let calls = timers.into_iter().flat_map(|timers| entries(timers, "calls")).map(|(_, call)| call);
+        return Ok(to_losses(LossKind::UnknownTimers, count_methods(calls)).collect());
+    }
+    let user = User::try_from(TIMERS_USER.to_owned()).expect("the name is short");
+    let outcome = machine.query_as(Some(&user), None, br#"{"$timers": {"limit": 0}}"#).map_err(OfflineError::Query)?;
+    let QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } = outcome else { return Ok(Vec::new()) };
+    let list: Value = serde_json::from_slice(&reply).unwrap_or_default();
+    let counts = list["ok"]["unknown"].as_object().into_iter().flatten();
+    let counts = counts.filter_map(|(method, count)| Some((method.clone(), count.as_u64()?)));
+    Ok(to_losses(LossKind::UnknownTimers, counts).collect())
+}
+
+/// Leaves out the SDK's own timers, whose methods begin with `$`. The check of workflow runs covers their work.
+fn to_losses(kind: LossKind, counts: impl Iterator<Item = (String, u64)>) -> impl Iterator<Item = Loss> {
+    counts.filter(|(method, _)| !method.starts_with('$')).map(move |(what, count)| Loss {
+        what,
+        kind,
+        count,
+        moved_to: None,
+    })
+}
 
 /// Counts by method the repeating timers that are in `old` and not in `new`. Leaves out timers that only the old
 /// version's code has scheduled: they follow the code.
@@ -17,14 +54,18 @@ pub(super) fn ended((old, new): (Packed<'_>, Packed<'_>)) -> impl Iterator<Item 
     for (number, _) in entries(new, "details") {
         numbers.remove(&number);
     }
+    let has_ended = |id| field(id, "number").is_some_and(|number| numbers.contains(&number));
+    let calls = entries(old, "calls").filter(|(id, _)| has_ended(*id)).map(|(_, call)| call);
+    to_losses(LossKind::Timers, count_methods(calls))
+}
+
+fn count_methods<'a>(calls: impl Iterator<Item = Packed<'a>>) -> btree_map::IntoIter<String, u64> {
     let mut counts = BTreeMap::<String, u64>::new();
-    for (id, call) in entries(old, "calls") {
-        if field(id, "number").is_some_and(|number| numbers.contains(&number)) {
-            // A call is JSON, such as `{"clean":{"lot":7}}`.
-            *counts.entry(call.to_text().split('"').nth(1).unwrap_or_default().to_owned()).or_default() += 1;
-        }
+    for call in calls {
+        // A call is JSON, such as `{"clean":{"lot":7}}`.
+        *counts.entry(call.to_text().split('"').nth(1).unwrap_or_default().to_owned()).or_default() += 1;
     }
-    counts.into_iter().map(|(what, count)| Loss { what, kind: LossKind::Timers, count, moved_to: None })
+    counts.into_iter()
 }
 
 fn field<'a>(value: Packed<'a>, name: &str) -> Option<Packed<'a>> {
