@@ -30,7 +30,7 @@ of the module gets the file and takes over the state, so writes pause for as lon
 rejects the file, nothing changes, and the exit code is 1. Later versions of the module, rollbacks and restores get the new \
 configuration too.")]
 pub struct AppConfigArgs {
-    /// The whole new configuration, as for `replicator init --app-config`
+    /// The whole new configuration, as for `replicator init --app-config FILE`
     file: Option<PathBuf>,
     /// Go on without asking, also if variables are lost, waiting runs change, or the service may ignore the change
     #[arg(short, long, requires = "file")]
