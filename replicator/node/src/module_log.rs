@@ -157,15 +157,22 @@ impl ModuleLog {
     }
 
     /// Records a query that has read the state at `index`. A live query runs again after most log entries, so if
-    /// `is_live`, a fault is recorded only if its text is new.
+    /// `is_live`, a fault is recorded only if its text is new. The lines show the caller's `account`, if any.
     #[cold]
-    pub(crate) fn record_query(&self, index: LogIndex, (user, payload): ClientCall<'_>, call: &CallLog, is_live: bool) {
+    pub(crate) fn record_query(
+        &self,
+        index: LogIndex,
+        (user, payload): ClientCall<'_>,
+        account: Option<User>,
+        call: &CallLog,
+        is_live: bool,
+    ) {
         let fault = call.fault.as_ref().map(|trap| (FaultId::of_query(user, payload), trap));
         if is_live && fault.is_some_and(|(id, trap)| self.rings().last_text_of(id) == Some(&trap.to_string())) {
             return;
         }
         let (time_us, method, fault) = (self.clock.now_us(), self.method_of(payload), fault.map(|(id, _)| id));
-        let source = LineSource { time_us, index, method, user: user.cloned(), fault };
+        let source = LineSource { time_us, index, method, user: account.or_else(|| user.cloned()), fault };
         trace(&source, call, "query: ");
         self.record(source, call, &mut std::iter::repeat(0));
     }

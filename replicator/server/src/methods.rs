@@ -44,8 +44,9 @@ fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
 /// only after the swap, so that all replicas agree on the name.
 pub(super) fn name_method(request: &[u8]) -> Option<String> {
     let webhook = route_wire::decode_request(request).and_then(|(head, _)| head.webhook);
-    let name =
-        webhook.or_else(|| find_key(request, |key| (key != b"$once").then(|| String::from_utf8_lossy(key).into())));
+    // The timer of a workflow's step is called `$run:WORKFLOW`.
+    let to_name = |key: &[u8]| String::from_utf8_lossy(key.strip_prefix(b"$run:").unwrap_or(key)).into();
+    let name = webhook.or_else(|| find_key(request, |key| (key != b"$once").then(|| to_name(key))));
     let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
     name.filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_name_char))
 }
@@ -127,6 +128,7 @@ mod tests {
         for (request, expected) in [
             (&br#"{"$once":"7","book":{"seat":"#[..], Some("book")),
             (b"\x81\xa4free\x80", Some("free")),
+            (br#"{"$run:notify":{"run":"7""#, Some("notify")),
             (br#""no name""#, None),
             (b"bytes", None),
         ] {

@@ -3,6 +3,8 @@
 
 #[path = "typescript/events.rs"]
 mod events;
+#[path = "typescript/faults.rs"]
+mod faults;
 #[path = "typescript/swaps.rs"]
 mod swaps;
 #[path = "typescript/workflows.rs"]

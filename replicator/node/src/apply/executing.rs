@@ -118,6 +118,8 @@ impl ApplyLoop {
                 Command::Request { request, .. } => Some((None, &request[..])),
                 _ => None,
             };
+            let account = self.account_of(request.and_then(|(user, _)| user));
+            let request = request.map(|(user, payload)| (account.as_ref().or(user), payload));
             let time_us = self.machine.time().map_or(entry.time_us, |time| time.now_us);
             self.module_log.record_entry(position, time_us, request, &applied.logs, is_replayed);
         }

@@ -112,6 +112,7 @@ impl ApplyHandle {
             times: ExecutionTimes { query_cores: helpers.threads_max, ..ExecutionTimes::default() },
             long_executions: long_executions.clone(),
             module_log: module_log.clone(),
+            module_without_accounts: None,
             queries: asked,
             turns: MachineTurns::default(),
             planner: BatchPlanner::new(helpers.threads_max),

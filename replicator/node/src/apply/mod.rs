@@ -3,6 +3,7 @@
 //! It applies committed entries in order, sends outcomes to waiting clients and pushes to subscribers, and runs queries
 //! in short time slices between entries. A slow wasm call delays only this thread.
 
+mod accounts;
 mod batches;
 mod executing;
 mod handle;
@@ -25,7 +26,7 @@ use replicator_machine::{Halt, Machine, Push};
 use replicator_replication::{CommittedEntry, UnreadableEntry, transport::DigestAt};
 use replicator_scheduler::{BatchPlanner, MachineTurns};
 use replicator_storage::StorageError;
-use replicator_types::{Digest, LogIndex, Position, Seed};
+use replicator_types::{Digest, LogIndex, ModuleHash, Position, Seed};
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -86,6 +87,8 @@ struct ApplyLoop {
     times: ExecutionTimes,
     long_executions: LongExecutions,
     module_log: Arc<ModuleLog>,
+    /// The last module that had no answer for [`Self::account_of`], and so isn't asked again.
+    module_without_accounts: Option<ModuleHash>,
     queries: QueryReceiver,
     turns: MachineTurns,
     planner: BatchPlanner,

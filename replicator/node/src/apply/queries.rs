@@ -205,7 +205,8 @@ impl ApplyLoop {
             Err(panicked) => return EvaluatedQuery::failed(self.report_panic(query, &panicked), took),
         };
         if let Some(call) = CallLog::of(logs, result.trap()) {
-            self.module_log.record_query(index, (query.user.as_ref(), &query.request), &call, is_live);
+            let account = self.account_of(query.user.as_ref());
+            self.module_log.record_query(index, (query.user.as_ref(), &query.request), account, &call, is_live);
         }
         let parts = StatePart::take_from(&mut pushes);
         // Drop pushes that exceed the memory budget for clients.
@@ -230,7 +231,7 @@ impl ApplyLoop {
     fn report_panic(&self, query: &QueryRequest, panicked: &Panicked) -> NodeError {
         let trap = Trap::with_message(TrapKind::Unreachable, panicked.to_string());
         let call = CallLog { lines: Vec::new(), fault: Some(trap.clone()), timer: Vec::new() };
-        self.module_log.record_query(self.applied_index(), (query.user.as_ref(), &query.request), &call, false);
+        self.module_log.record_query(self.applied_index(), (query.user.as_ref(), &query.request), None, &call, false);
         query.trapped(trap)
     }
 }

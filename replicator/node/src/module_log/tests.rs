@@ -41,7 +41,7 @@ fn erasure_deletes_older_lines_also_of_a_query_that_ends_later() {
     apply(&log, 1, call(&["old"], Some("old")));
     apply(&log, 3, call(&["new"], None));
     log.erase_before(LogIndex(2));
-    log.record_query(LogIndex(1), (None, b""), &call(&["old"], None), false);
+    log.record_query(LogIndex(1), (None, b""), None, &call(&["old"], None), false);
     assert_eq!(texts(&log), ["new"]);
 }
 
@@ -49,7 +49,7 @@ fn erasure_deletes_older_lines_also_of_a_query_that_ends_later() {
 fn only_a_live_query_omits_a_repeated_fault() {
     let log = new_log();
     for (text, is_live) in [("a", true), ("a", true), ("b", true), ("b", false)] {
-        log.record_query(LogIndex(1), (None, b"list"), &call(&[], Some(text)), is_live);
+        log.record_query(LogIndex(1), (None, b"list"), None, &call(&[], Some(text)), is_live);
     }
     assert_eq!(texts(&log), ["a", "b", "b"]);
 }

@@ -19,7 +19,7 @@ const OK: &str = r#"{"ok":"#;
 /// Bob's login secret.
 const BEARER: &str = "Bearer Ym9iYm9iYm9iYm9iYm9iYm9iYm9iYm9iYm9iYm9iYm8";
 /// A valid public key, to which nobody has the password.
-const KEY: &str = "5866666666666666666666666666666666666666666666666666666666666666";
+pub(super) const KEY: &str = "5866666666666666666666666666666666666666666666666666666666666666";
 
 /// `dismiss` sends an event in the very entry that ends the right.
 const CLUB: &str = r#"
@@ -40,7 +40,7 @@ export default service({
 "#;
 
 /// Sends Bob's request to the second node.
-async fn send(cluster: &Cluster, request: &str, body: &str) -> Result<TcpStream> {
+pub(super) async fn send(cluster: &Cluster, request: &str, body: &str) -> Result<TcpStream> {
     let (address, length) = (&cluster[1].client_address, body.len());
     let head = format!("{request} HTTP/1.0\r\nhost: {address}\r\nauthorization: {BEARER}\r\n");
     let mut stream = TcpStream::connect(address).await?;
@@ -49,7 +49,7 @@ async fn send(cluster: &Cluster, request: &str, body: &str) -> Result<TcpStream>
 }
 
 /// Reads until the text contains `wanted`, or the stream ends.
-async fn read_until(stream: &mut TcpStream, wanted: Option<&str>) -> Result<String> {
+pub(super) async fn read_until(stream: &mut TcpStream, wanted: Option<&str>) -> Result<String> {
     let mut read = Vec::new();
     let has_wanted = |read: &[u8]| wanted.is_some_and(|wanted| String::from_utf8_lossy(read).contains(wanted));
     while !has_wanted(&read) && stream.read_buf(&mut read).await? > 0 {}
