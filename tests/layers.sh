@@ -75,6 +75,7 @@ reads_no_text+='|/(terminal/src/private_file|dev/src/local_cluster|typescript/sr
 reads_no_text+='|^statemachine/chat/cli/src/(device|files|state|talk/(login|terminal))[.]rs'
 reads_no_text+='|/migration_files[.]rs' # Drizzle writes its journal.
 decoded_later='/cli/src/import/input[.]rs'
+decoded_later+='|/dev/src/dev/update[.]rs' # It only compares bytes; the command app-config decodes them.
 undecoded=$(git ls-files 'replicator/*.rs' 'statemachine/chat/cli/*.rs' 'statemachine/service/macros/*.rs' |
   grep -vE "tests|/benches/|$reads_no_text|$decoded_later" | xargs awk '
   FNR == 1 { tested = 0 }
