@@ -250,11 +250,15 @@ impl Interface {
         Ok(())
     }
 
-    /// Returns the JSON types that a schema allows.
+    /// Returns the JSON types that a schema allows. Empty if it allows any type.
     fn types_of<'a>(&'a self, schema: &'a Value) -> Vec<&'a str> {
         let schema = self.resolved(schema);
         let several = ["anyOf", "oneOf"].iter().filter_map(|key| schema[*key].as_array()).flatten();
-        let mut types: Vec<&str> = several.flat_map(|schema| self.types_of(schema)).collect();
+        let alternatives: Vec<Vec<&str>> = several.map(|schema| self.types_of(schema)).collect();
+        if alternatives.iter().any(Vec::is_empty) {
+            return Vec::new();
+        }
+        let mut types = alternatives.concat();
         match &schema["type"] {
             Value::String(one) => types.push(one),
             Value::Array(some) => types.extend(some.iter().filter_map(Value::as_str)),
@@ -378,7 +382,9 @@ mod tests {
     fn argument_of_any_type_is_json_or_else_a_string() {
         let hall = hall();
         for (text, expected) in [("7", "7"), ("[true]", "[true]"), ("tea", r#""tea""#), ("", r#""""#)] {
-            assert_eq!(hall.value(&Value::Bool(true), text).unwrap(), expected);
+            for schema in [json!(true), json!({ "anyOf": [{}, { "type": "null" }] })] {
+                assert_eq!(hall.value(&schema, text).unwrap(), expected);
+            }
         }
         assert_eq!(hall.value(&serde_json::json!({ "type": "array" }), "tea").unwrap(), r#"["tea"]"#);
     }
