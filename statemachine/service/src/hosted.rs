@@ -182,7 +182,7 @@ impl<S: Service> StateMachine for Hosted<S> {
             statemachine::parts::track_time();
         }
         if S::TIMERS && entry.user() == Some(OPERATOR) {
-            return output.reply(self.framework.timers.list(request, S::timer_methods()).as_bytes());
+            return output.reply(self.framework.timers.query(request, S::timer_methods(), S::convert_timer).as_bytes());
         }
         if self.tables.answer_operator(entry, request, output) {
             return;

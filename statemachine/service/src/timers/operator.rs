@@ -16,15 +16,22 @@ pub(crate) const OPERATOR: &str = "operator:timers";
 const LISTED_MAX: u64 = 1_000;
 /// Maximum length of a timer's call in the list, in bytes.
 const CALL_BYTES_MAX: usize = 500;
+/// A `$check_timers` query ends after calls with this many bytes in total, so that its fuel is sufficient.
+const CHECKED_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Serialize)]
 struct List<'a> {
     /// Number of the matching timers, including those that aren't listed.
     total: usize,
     timers: Vec<Listed<'a>>,
-    /// For each method that this version of the service lacks, the number of its matching timers.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+}
+
+#[derive(Default, Serialize)]
+struct Check<'a> {
+    /// By method, the number of one-shot timers whose method or arguments this version of the service lacks.
     unknown: BTreeMap<&'a str, usize>,
+    /// The `skip` of the next query. None after the last timer.
+    next: Option<usize>,
 }
 
 #[derive(Serialize)]
@@ -40,25 +47,47 @@ struct Listed<'a> {
 }
 
 impl Timers {
+    /// Handles a query of [`OPERATOR`]. `convert` returns None for a call whose arguments don't fit this version.
+    pub(crate) fn query(
+        &self,
+        query: &[u8],
+        methods: Option<TimerMethods>,
+        convert: fn(&str) -> Option<String>,
+    ) -> String {
+        let query = parse(query);
+        let Some(skip) = query["$check_timers"]["skip"].as_u64() else { return self.list(&query) };
+        let is_known = |call: &str| methods.is_none_or(|methods| arguments_of(call, methods).is_some());
+        // A call that is only a method's name has no arguments to convert.
+        let fits = |call: &str| is_known(call) && (call.starts_with('"') || convert(call).is_some());
+        let (mut check, mut bytes) = (Check::default(), 0);
+        for (index, (timer, call)) in self.calls.iter().enumerate().skip(skip as usize) {
+            if bytes >= CHECKED_BYTES_MAX {
+                check.next = Some(index);
+                break;
+            }
+            bytes += call.len();
+            if self.details.get(&timer.number).is_none_or(|details| details.every_us == 0) && !fits(call) {
+                *check.unknown.entry(method_of(call)).or_default() += 1;
+            }
+        }
+        json(&One("ok", &check))
+    }
+
     /// Handles the query `{"$timers": {"method": …, "ids": […], "limit": …}}`. Lists failing timers first, then
     /// repeating timers, then the rest, each group by due time.
-    pub(crate) fn list(&self, query: &[u8], methods: Option<TimerMethods>) -> String {
-        let query = parse(query);
+    fn list(&self, query: &Value) -> String {
         let Some(query) = query.get("$timers") else { return invalid() };
         let (method, limit) = (query["method"].as_str(), query["limit"].as_u64().unwrap_or(LISTED_MAX).min(LISTED_MAX));
         let ids: Option<BTreeSet<u64>> =
             query["ids"].as_array().map(|ids| ids.iter().filter_map(Value::as_u64).collect());
         let calls = self.calls.iter().filter(|(timer, _)| ids.as_ref().is_none_or(|ids| ids.contains(&timer.number)));
-        let mut list = List { total: 0, timers: Vec::new(), unknown: BTreeMap::new() };
+        let mut list = List { total: 0, timers: Vec::new() };
         let mut groups: [Vec<Listed<'_>>; 3] = Default::default();
         for (timer, call) in calls.filter(|(_, call)| method.is_none_or(|name| name == method_of(call))) {
             let details = self.details.get(&timer.number).filter(|details| details.every_us > 0);
             let failure = self.failures.get(timer.number);
             let group = &mut groups[if failure.is_some() { 0 } else { 2 - usize::from(details.is_some()) }];
             list.total += 1;
-            if methods.is_some_and(|methods| arguments_of(call, methods).is_none()) {
-                *list.unknown.entry(method_of(call)).or_default() += 1;
-            }
             if (group.len() as u64) < limit {
                 let schedule = details.and_then(|details| details.schedule.as_deref());
                 group.push(Listed {

@@ -162,6 +162,9 @@ fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_n
         let first = build(&app, "first", &[]).await?;
         app.write("app.ts", HOTEL.replace("NAME", "expire"))?;
         let renamed = build(&app, "renamed", &[]).await?;
+        let with_room = HOTEL.replace("timer({}", "timer({ room: t.int }").replace("NAME, {}", "NAME, { room: 1 }");
+        app.write("app.ts", with_room.replace("NAME", "release"))?;
+        let with_argument = build(&app, "with_argument", &[]).await?;
         app.write(
             "app.ts",
             r#"import { service } from "replicator"; export default service({ app: "hotel", methods: {} });"#,
@@ -175,7 +178,7 @@ fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_n
 
         cluster.replicator(&["call", "book"]).await?.exits(0)?;
         let saved = s.dir().join("saved").display().to_string();
-        for module in [&renamed, &without_timers] {
+        for module in [&renamed, &with_argument, &without_timers] {
             let activated = cluster.replicator(&["module", "activate", module, "--save-dir", &saved]).await?;
             activated.exits(1)?.complains_of(&["release: 1 waiting timer", "--yes"])?;
         }

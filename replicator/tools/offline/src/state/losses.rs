@@ -41,7 +41,7 @@ pub enum LossKind {
     Risk,
     /// Repeating timers whose method the new version lacks. [`Loss::what`] holds the method.
     Timers,
-    /// One-shot timers whose method the new version lacks. They stay, but fail. [`Loss::what`] holds the method.
+    /// One-shot timers that the new version can't run. They stay, but fail. [`Loss::what`] holds the method.
     UnknownTimers,
     /// A top-level variable of a TypeScript service that calls have changed.
     Variable,
@@ -91,9 +91,10 @@ impl fmt::Display for Loss {
             LossKind::Column => ["value of this column, which is dropped", "values of this column, which is dropped"],
             LossKind::Rows => ["row", "rows"],
             LossKind::Timers => ["repeated timer, which ends", "repeated timers, which end"],
-            LossKind::UnknownTimers => {
-                ["waiting timer, which fails without this method", "waiting timers, which fail without this method"]
-            }
+            LossKind::UnknownTimers => [
+                "waiting timer, whose method is missing or takes other arguments",
+                "waiting timers, whose method is missing or takes other arguments",
+            ],
             LossKind::Variable => return write!(f, "{}: the changes to this variable, which no swap keeps", self.what),
             LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),
         };

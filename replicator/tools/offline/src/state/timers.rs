@@ -1,11 +1,11 @@
-//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the one-shot timers whose method
-//! the new version lacks. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
+//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the one-shot timers that the new
+//! version can't run. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
 
 use std::collections::{BTreeMap, HashSet, btree_map};
 
 use replicator_machine::{Machine, QueryOutcome, RequestResult};
 use replicator_types::User;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Loss, LossKind, ModuleState, Packed, packed::Token};
 use crate::OfflineError;
@@ -24,12 +24,18 @@ pub(crate) fn find_unknown_timers(kept: &ModuleState, machine: &mut Machine) -> 
         return Ok(to_losses(LossKind::UnknownTimers, count_methods(calls)).collect());
     }
     let user = User::try_from(TIMERS_USER.to_owned()).expect("the name is short");
-    let outcome = machine.query_as(Some(&user), None, br#"{"$timers": {"limit": 0}}"#).map_err(OfflineError::Query)?;
-    let QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } = outcome else { return Ok(Vec::new()) };
-    let list: Value = serde_json::from_slice(&reply).unwrap_or_default();
-    let counts = list["ok"]["unknown"].as_object().into_iter().flatten();
-    let counts = counts.filter_map(|(method, count)| Some((method.clone(), count.as_u64()?)));
-    Ok(to_losses(LossKind::UnknownTimers, counts).collect())
+    let (mut counts, mut next) = (BTreeMap::<String, u64>::new(), Some(0));
+    while let Some(skip) = next {
+        let query = json!({ "$check_timers": { "skip": skip } }).to_string();
+        let outcome = machine.query_as(Some(&user), None, query.as_bytes()).map_err(OfflineError::Query)?;
+        let QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } = outcome else { break };
+        let check: Value = serde_json::from_slice(&reply).unwrap_or_default();
+        for (method, count) in check["ok"]["unknown"].as_object().into_iter().flatten() {
+            *counts.entry(method.clone()).or_default() += count.as_u64().unwrap_or(0);
+        }
+        next = check["ok"]["next"].as_u64().filter(|next| *next > skip);
+    }
+    Ok(to_losses(LossKind::UnknownTimers, counts.into_iter()).collect())
 }
 
 /// Leaves out the SDK's own timers, whose methods begin with `$`. The check of workflow runs covers their work.
