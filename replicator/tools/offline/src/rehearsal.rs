@@ -10,8 +10,8 @@ use replicator_machine::{Machine, ModuleSource};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, has_workflows,
-    state::find_unknown_timers, workflows::WaitingRuns,
+    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, state::find_unknown_timers,
+    workflows::WaitingRuns,
 };
 
 /// The result of [`rehearse`].
@@ -89,9 +89,9 @@ pub fn rehearse_app_config(
     replay.run_to(until, progress)?;
     let mut machine = replay.machine;
     let losses = Losses { migrates: false, list: crate::check::find_lost_variables(&mut machine)? };
-    let has_runs = has_workflows(&machine.stats().module_description);
-    let stranded = match has_runs && machine.try_app_config(config).map_err(OfflineError::Query)? {
-        true => StrandedRuns::find(&mut machine)?,
+    let waiting = WaitingRuns::list(&mut machine)?;
+    let stranded = match waiting.all.count > 0 && machine.try_app_config(config).map_err(OfflineError::Query)? {
+        true => waiting.check(&mut machine)?,
         false => StrandedRuns::default(),
     };
     Ok((losses, stranded))

@@ -31,6 +31,9 @@ pub struct StrandedRuns {
     /// Past requests and writes of resumable runs that the new module would make with different values, keyed by
     /// `WORKFLOW: FILE:LINE: CALL`.
     pub changed_calls: BTreeMap<String, ChangedRuns>,
+    /// [`Change::digest`] of each run in `changed_calls`, by run id.
+    #[serde(skip)]
+    digests: BTreeMap<String, String>,
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -46,6 +49,8 @@ struct Change {
     run: String,
     workflow: String,
     calls: Vec<String>,
+    /// Hash of the calls' new values. Absent from the response of a module that was built with release 0.8.
+    digest: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -61,6 +66,8 @@ struct Batch {
 /// The suspended workflow runs, listed before a module swap.
 pub(crate) struct WaitingRuns {
     pub(crate) all: StrandedRuns,
+    /// The findings under the old module, which include the changes that earlier swaps have made.
+    before: StrandedRuns,
     /// The version of the SDK that has stored the runs.
     sdk: Option<Vec<u32>>,
 }
@@ -72,7 +79,10 @@ fn sdk_of(machine: &Machine) -> Option<Vec<u32>> {
 
 impl WaitingRuns {
     pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
-        Ok(Self { all: StrandedRuns::all_waiting(machine)?, sdk: sdk_of(machine) })
+        let (all, nothing) = (StrandedRuns::all_waiting(machine)?, StrandedRuns::default());
+        // The new module may be the fix for an old module that can't replay its runs, so ignore that error.
+        let before = (all.count > 0).then(|| StrandedRuns::find(machine, &nothing).ok()).flatten().unwrap_or(nothing);
+        Ok(Self { all, before, sdk: sdk_of(machine) })
     }
 
     /// After the swap, returns a risk if runs wait and the new module has an older SDK. That SDK can replay the runs'
@@ -86,7 +96,11 @@ impl WaitingRuns {
 
     /// After the swap, returns the runs that the new module on `machine` can't resume.
     pub(crate) fn check(self, machine: &mut Machine) -> Result<StrandedRuns, OfflineError> {
-        if has_workflows(&machine.stats().module_description) { StrandedRuns::find(machine) } else { Ok(self.all) }
+        if has_workflows(&machine.stats().module_description) {
+            StrandedRuns::find(machine, &self.before)
+        } else {
+            Ok(self.all)
+        }
     }
 }
 
@@ -106,7 +120,8 @@ impl StrandedRuns {
         Ok(Self { count, examples: examples.collect(), ..Self::default() })
     }
 
-    fn add_change(&mut self, Change { run, workflow, calls }: &Change) {
+    fn add_change(&mut self, Change { run, workflow, calls, digest }: &Change) {
+        self.digests.extend(digest.clone().map(|digest| (run.clone(), digest)));
         for call in calls {
             let runs = self.changed_calls.entry(format!("{workflow}: {call}")).or_default();
             runs.count += 1;
@@ -114,8 +129,9 @@ impl StrandedRuns {
         }
     }
 
-    /// Replays all waiting runs with the machine's module, and returns the findings.
-    pub(crate) fn find(machine: &mut Machine) -> Result<Self, OfflineError> {
+    /// Replays all waiting runs with the machine's module, and returns the findings. Leaves out the runs whose
+    /// changed calls had the same new values `before` the swap.
+    fn find(machine: &mut Machine, before: &Self) -> Result<Self, OfflineError> {
         let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
         loop {
             let query =
@@ -136,7 +152,8 @@ impl StrandedRuns {
             stranded.count += faults.len();
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
-            for change in &changes {
+            let is_new = |it: &&Change| it.digest.is_none() || before.digests.get(&it.run) != it.digest.as_ref();
+            for change in changes.iter().filter(is_new) {
                 stranded.add_change(change);
             }
             let Some(last) = last else { return Ok(stranded) };

@@ -83,7 +83,7 @@ export class Activation {
   /**
    * @param {Run} run
    * @param {Journal} journal
-   * @param {Set<string>} [changes] Gets the past calls and the open waits that now have other values.
+   * @param {[string, number][]} [changes] Gets the past calls and the open waits that now have other values.
    */
   constructor(run, journal, changes) {
     forgetRows();

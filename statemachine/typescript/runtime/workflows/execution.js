@@ -121,8 +121,9 @@ export class Execution {
   /** Whether the last call had other arguments when it was recorded. */
   hasChanged = false;
   /**
-   * While a version is checked: the past requests and writes, and the open waits, that have other values.
-   * @type {Set<string> | undefined}
+   * While a version is checked: the past requests and writes, and the open waits, that have other values, each with
+   * the hash of its new values.
+   * @type {[call: string, hash: number][] | undefined}
    */
   changes;
   /** The ids of the waits in the mode "alone" (signals.js). Some may have ended. @type {string[]} */
@@ -283,7 +284,7 @@ export class Execution {
     if (isPeek && wait.mode !== "peek") throw this.fail(`the code does "${wait.label}", where the run has only peeked`);
     // The recorded timeout is from a version in which the wait had one.
     if (wait.deadline === Infinity && value === undefined)
-      this.changes?.add(`${this.workflow.place}: the past timeout of ${wait.label}`);
+      this.changes?.push([`${this.workflow.place}: the past timeout of ${wait.label}`, 0]);
     this.waits.delete(id);
     this.stopping.onWaitEnded(wait, value);
     wait.end(/** @type {never} */ (value));
@@ -309,7 +310,7 @@ export class Execution {
     if (recorded) {
       const { 1: oldHash, 2: result, 3: error } = recorded;
       if (this.hasChanged && this.changes && (!HARMLESS.test(label) || /^(GET|HEAD) /.test(label)))
-        this.changes.add(`${native.location() ?? this.workflow.place}: ${label}`);
+        this.changes.push([`${native.location() ?? this.workflow.place}: ${label}`, hash]);
       if (this.hasChanged && !HARMLESS.test(label)) {
         if (this.#isSameCode) throw this.fail(`"${label}" gets other values than before. ${TOP_LEVEL_ADVICE}`);
         // A repetition may have the old text of a statement, or the new text with the old parameters.
@@ -357,7 +358,7 @@ export class Execution {
     wait.site = this.call(wait.label, hash, begin, recordedLabel);
     const id = this.#lastId;
     if (this.hasChanged && this.changes && id in this.run.waits)
-      this.changes.add(`${native.location() ?? this.workflow.place}: ${wait.label}`);
+      this.changes.push([`${native.location() ?? this.workflow.place}: ${wait.label}`, hash]);
     wait.step = this.step;
     if (wait.message && !this.#receivers.get(wait.message)?.push(id)) this.#receivers.set(wait.message, [id]);
     this.waits.set(id, wait);

@@ -91,12 +91,15 @@ function checkRuns({ after, limit, replays }) {
   const changes = [];
   for (const run of replays ? runs : []) {
     try {
-      /** @type {Set<string>} */
-      const calls = new Set();
-      new Activation(run, journalOf(run.id), calls);
+      /** @type {[string, number][]} */
+      const changed = [];
+      new Activation(run, journalOf(run.id), changed);
       checkPending(run);
-      if (calls.size > 0)
-        changes.push({ run: run.id, workflow: run.workflow, calls: some([...calls], CHANGES_MAX, 200) });
+      if (changed.length > 0) {
+        const calls = some([...new Set(changed.map(([call]) => call))], CHANGES_MAX, 200);
+        const digest = native.hash(0, changed.map(([, hash]) => hash).join()).toString(36);
+        changes.push({ run: run.id, workflow: run.workflow, calls, digest });
+      }
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }

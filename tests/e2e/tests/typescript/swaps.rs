@@ -191,6 +191,11 @@ fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_n
         .await?;
         let price = s.file("price.json", r#"{"price": 2}"#)?.display().to_string();
         needs_yes(&cluster, &["app-config", &price], "with other values", &["app-config"]).await?;
+        // An accepted change is no reason to ask again, but a further change is.
+        let same_price = s.file("same.json", r#"{"price": 2, "isApproved": false}"#)?.display().to_string();
+        cluster.replicator(&["app-config", &same_price]).await?.exits(0)?;
+        let higher = s.file("higher.json", r#"{"price": 3}"#)?.display().to_string();
+        needs_yes(&cluster, &["app-config", &higher], "with other values", &["app-config"]).await?;
         let approved = s.file("approved.json", r#"{"isApproved": true}"#)?.display().to_string();
         let stranding = cluster.replicator(&["app-config", &approved, "--yes"]).await?;
         stranding.exits(1)?.complains_of(&["can't continue 1 waiting run", "--strand-runs"])?;
