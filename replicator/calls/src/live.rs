@@ -75,7 +75,8 @@ pub async fn watch(
     for query in request.queries {
         let session = session_if_any(&query.session_id)?;
         session.map_or(Ok(()), |session| node.requests.check_session(session))?;
-        queries.push((QueryRequest { session, user: user.clone(), request: query.request }, tag_in(&query.known_tag)?));
+        let known = tag_in(&query.known_tag)?;
+        queries.push((QueryRequest { session, user: user.clone(), request: query.request, is_shared: false }, known));
         numbers.push(query.number);
     }
     let results = results(&node, caller, queries, deadline).await?;

@@ -33,7 +33,7 @@ fn parse(
             pb::Consistency::Session => ReadConsistency::Index(LogIndex(query.min_log_index)),
             pb::Consistency::Local => ReadConsistency::Anything,
         };
-        Ok((QueryRequest { session, user, request: query.request.clone() }, must_see))
+        Ok((QueryRequest { session, user, request: query.request.clone(), is_shared: false }, must_see))
     };
     parsed().map_err(|error| errors::error_with_details(node, error))
 }
@@ -290,8 +290,9 @@ mod tests {
     #[test]
     fn query_batches_are_limited_by_response_size() {
         let running = |bytes| {
-            let reads =
-                (0..1024).map(|number| (number, QueryRequest { session: None, user: None, request: Bytes::new() }));
+            let reads = (0..1024).map(|number| {
+                (number, QueryRequest { session: None, user: None, request: Bytes::new(), is_shared: false })
+            });
             let mut waiting: VecDeque<(u64, QueryRequest)> = reads.collect();
             let mut running = 0;
             while let Some(queries) = next_group(&mut waiting, running, bytes) {

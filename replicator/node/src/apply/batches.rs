@@ -180,7 +180,7 @@ impl ApplyLoop {
 }
 
 fn evaluate(queries: &mut BriefQueries<'_>, query: &QueryRequest, seed: Seed, time: QueryTime) -> Attempt {
-    let QueryRequest { session, user, request } = query;
+    let QueryRequest { session, user, request, .. } = query;
     let mut evaluate_at = |time_us| queries.query(user.as_ref(), *session, request, time_us, seed);
     let Some(outcome) = evaluate_at(time.earliest_us) else { return Attempt::Long };
     if let (Some(now_us), QueryOutcome::Answered { is_timeless: false, .. }) = (time.compare_at_us, &outcome)

@@ -27,6 +27,8 @@ pub struct QueryRequest {
     pub user: Option<User>,
     /// The payload that is passed to the module.
     pub request: Bytes,
+    /// True if the query runs anonymously on behalf of several users, who discard its result if that depends on the user.
+    pub is_shared: bool,
 }
 
 impl QueryRequest {
@@ -163,7 +165,7 @@ impl ApplyLoop {
     }
 
     fn detach(&mut self, query: &QueryRequest, earliest_us: i64, seed: Seed) -> Result<Detached, Halt> {
-        let QueryRequest { session, user, request } = query;
+        let QueryRequest { session, user, request, .. } = query;
         if self.is_session_expired(query) {
             return Ok(Err(RequestRefusal::SessionExpired.into()));
         }
@@ -204,7 +206,9 @@ impl ApplyLoop {
             Ok(QueryOutcome::Refused(refusal)) => return EvaluatedQuery::failed(refusal.into(), took),
             Err(panicked) => return EvaluatedQuery::failed(self.report_panic(query, &panicked), took),
         };
-        if let Some(call) = CallLog::of(logs, result.trap()) {
+        // The lines of a discarded result would show an anonymous call that nobody has made.
+        let is_discarded = query.is_shared && !is_for_all;
+        if !is_discarded && let Some(call) = CallLog::of(logs, result.trap()) {
             let account = self.account_of(query.user.as_ref());
             self.module_log.record_query(index, (query.user.as_ref(), &query.request), account, &call, is_live);
         }

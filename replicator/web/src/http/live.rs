@@ -40,7 +40,7 @@ pub(super) async fn events(
     request: Bytes,
     headers: &HeaderMap,
 ) -> Result<HttpResponse, HttpError> {
-    let query = (QueryRequest { session: None, user, request }, None);
+    let query = (QueryRequest { session: None, user, request, is_shared: false }, None);
     let results = live::results(node, caller, vec![query], Instant::now() + DEADLINE).await;
     let texts = results.map(|results| {
         let node = node.clone();
@@ -69,7 +69,7 @@ pub(super) async fn results(
 ) -> Result<impl Stream<Item = Text> + Send + use<>, HttpError> {
     let wanted = queries.into_iter().map(|query| {
         let known = tag_of(&query.known);
-        (QueryRequest { session: None, user: user.clone(), request: query.request.into() }, known)
+        (QueryRequest { session: None, user: user.clone(), request: query.request.into(), is_shared: false }, known)
     });
     let results = live::results(node, caller, wanted.collect(), Instant::now() + DEADLINE).await;
     let results = results.map_err(|error| HttpError::from(errors::error_with_details(node, error)))?;

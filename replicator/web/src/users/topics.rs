@@ -103,7 +103,7 @@ impl Subscriber {
         let topics = || self.topics.iter().filter(|topic| !topic.is_empty());
         let queries = topics().map(|topic| {
             let request = format!("{{{}:[{}]}}", Value::from(method), Value::from(topic.as_str()));
-            QueryRequest { session: None, user: self.user.clone(), request: request.into() }
+            QueryRequest { session: None, user: self.user.clone(), request: request.into(), is_shared: false }
         });
         let queries = self.node.reads.watch_permissions(self.caller, queries.collect());
         Ok(topics().cloned().zip(queries.map_err(|error| self.status(error))?).collect())

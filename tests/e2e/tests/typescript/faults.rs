@@ -61,6 +61,8 @@ fn caller_gets_an_id_and_the_log_has_the_method_and_the_account() {
             ensure!(found == expected, "{request}: {found}");
         }
         find_fault(&cluster, ["--user", "bob"]).await?;
+        let first = find_fault(&cluster, ["--method", "may_subscribe"]).await?;
+        ensure!(first == json!(["may_subscribe", "account:bob"]), "only Bob has subscribed: {first}");
         cluster.replicator(&["call", "begin"]).await?.exits(0)?;
         wait_until("the workflow has failed", async || find_fault(&cluster, ["--method", "notify"]).await)
             .await

@@ -106,7 +106,8 @@ impl LiveQueries {
         known: Option<ResultTag>,
     ) -> Option<LiveQuery> {
         let permit = self.watcher_permits[pool as usize].clone().try_acquire_owned().ok()?;
-        let results = self.add(pool, caller, QueryRequest { user: None, ..query.clone() }, must_see)?;
+        let anonymous = QueryRequest { user: None, is_shared: query.user.is_some(), ..query.clone() };
+        let results = self.add(pool, caller, anonymous, must_see)?;
         let own = query.user.is_some().then_some(query);
         Some(LiveQuery { live: self.clone(), pool, caller, results, must_see, known, own, _permit: permit })
     }

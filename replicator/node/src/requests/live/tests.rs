@@ -13,7 +13,7 @@ use crate::apply::{Dependency, EvaluatedQuery, TakenChanges};
 const BYTES_MAX: usize = 100_000;
 
 fn query(request: &'static str) -> QueryRequest {
-    QueryRequest { session: None, user: None, request: Bytes::from_static(request.as_bytes()) }
+    QueryRequest { session: None, user: None, request: Bytes::from_static(request.as_bytes()), is_shared: false }
 }
 
 fn reply(reply: &'static str, index: u64, took_ms: u64) -> EvaluatedQuery {
@@ -191,9 +191,10 @@ fn query_that_depends_on_the_user_is_evaluated_for_each() {
     let (node, now) = node();
     let of = |user: &str| QueryRequest { user: User::try_from(user.to_owned()).ok(), ..query("cart") };
     let mut watchers = ["login:1", "login:1", "login:2"].map(|user| node.watch(of(user), 1));
-    assert_eq!(node.introduce(1, now), [query("cart")], "it may be the same for all");
+    let shared = [QueryRequest { is_shared: true, ..query("cart") }];
+    assert_eq!(node.introduce(1, now), shared, "it may be the same for all");
     let for_one = |text, index| EvaluatedQuery { is_for_all: false, ..reply(text, index, 0) };
-    node.publish(&[query("cart")], false, vec![for_one("log in", 1)], now);
+    node.publish(&shared, false, vec![for_one("log in", 1)], now);
     assert_eq!(watchers.each_mut().map(next), [None, None, None]);
     assert_eq!(node.introduce(1, now), [of("login:1"), of("login:2")]);
     for (user, cart) in [("login:1", "tea"), ("login:2", "cake")] {

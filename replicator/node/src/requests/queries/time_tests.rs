@@ -66,7 +66,7 @@ fn soon() -> Instant {
 
 /// The module answers "h" with the header of its input, and "c" with the number of its calls for log entries.
 fn query(request: &'static str) -> QueryRequest {
-    QueryRequest { session: None, user: None, request: request.into() }
+    QueryRequest { session: None, user: None, request: request.into(), is_shared: false }
 }
 
 fn time_in(header: &[u8]) -> i64 {
