@@ -29,8 +29,27 @@ fn message(line: &ModuleLine) -> pb::ModuleLine {
         ordinal: line.ordinal,
         level: level.into(),
         method: method.clone().unwrap_or_default(),
-        user: user.strip_prefix(USER_PREFIX).unwrap_or(user).to_owned(),
+        user: caller_of(user),
         fault_id: fault.map(|id| id.to_string()).unwrap_or_default(),
         text: line.text.to_string(),
+    }
+}
+
+/// Returns the user as the service sees it. Nodes call routes as `route:USER`, and the login method as `claims:…`.
+fn caller_of(user: &str) -> String {
+    let user = user.strip_prefix(USER_PREFIX).unwrap_or(user);
+    user.strip_prefix("claims:").map_or_else(|| user.to_owned(), |name| format!("openid:{name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_and_the_login_method_show_the_callers_usual_name() {
+        let ann = User::of_openid("https://id.example", "ann").unwrap();
+        for user in [ann.as_str(), ann.as_claims().as_str(), format!("{USER_PREFIX}{}", ann.as_str()).as_str()] {
+            assert_eq!(caller_of(user), ann.as_str());
+        }
     }
 }
