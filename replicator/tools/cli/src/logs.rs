@@ -101,6 +101,7 @@ pub(super) async fn run(args: LogsArgs) -> Result<(), Failure> {
     let LogsArgs { follow, limit, filter, cluster } = args;
     let format = cluster.format();
     let (mut reader, mut earlier) = LineReader::start(cluster.client()?).await?;
+    earlier.notes.extend(filter.note_on_user(earlier.lines.iter().map(|line| line.line.user.as_str())));
     earlier.lines.retain(|line| filter.selects(&line.line));
     let excess = earlier.lines.drain(..earlier.lines.len().saturating_sub(limit)).count();
     if excess > 0 {
@@ -135,6 +136,17 @@ fn print(format: Format, new: &NewLines) -> Result<(), Failure> {
 }
 
 impl Filter {
+    /// Returns a note if `--user` is none of the lines' `users`, and may be the name of a numbered account.
+    fn note_on_user<'a>(&self, mut users: impl Iterator<Item = &'a str> + Clone) -> Option<String> {
+        let wanted = self.user.as_deref().filter(|wanted| !wanted.starts_with("account:#"))?;
+        let example = users.clone().find(|user| user.starts_with("account:#"))?;
+        let note = format!(
+            "no line has the user {wanted}. An account's user is a number, as in --user '{example}'; to look it up, \
+             run: replicator sql 'select user, name from rsm_accounts'"
+        );
+        (!users.any(|user| is_named(user, wanted) || short_user(user) == wanted)).then_some(note)
+    }
+
     fn selects(&self, line: &ModuleLine) -> bool {
         let is_user = |wanted: &String| is_named(&line.user, wanted) || short_user(&line.user) == wanted;
         let is_method = |wanted: &String| line.method == wanted.replace('-', "_");

@@ -38,6 +38,25 @@ async fn find_fault(cluster: &Cluster, flags: [&str; 2]) -> Result<Value> {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn name_of_a_numbered_account_gets_a_note() {
+    scenario(async |s| {
+        let app = Folder::new(s, "shop").await?;
+        app.write("app.ts", &SHOP.replace("accounts: true", r#"accounts: "numbered""#))?;
+        app.run("module build --out shop.wasm").await?.exits(0)?;
+        let cluster = s.cluster(3, &app.0.join("shop.wasm")).await?;
+        cluster.replicator(&["call", "--user", "account:#1", "order"]).await?;
+        let logs = cluster.replicator(&["logs", "--user", "bob"]).await?.exits(0)?;
+        ensure!(
+            [logs.stdout.as_str(), logs.stderr.as_str()].concat().contains("--user 'account:#1'"),
+            "{}",
+            logs.stderr
+        );
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn caller_gets_an_id_and_the_log_has_the_method_and_the_account() {
     scenario(async |s| {
         let app = Folder::new(s, "shop").await?;
