@@ -61,7 +61,7 @@ export class Connection {
   /** The id of the page that this document was loaded from. @type {string | undefined} */
   #page;
   #login = loginMark();
-  #user = new UserWatch(() => this.receive({ isRenewed: true }));
+  #user = new UserWatch({ restart: () => this.receive({ isRenewed: true }), detour: () => this.endpoints.detour });
   /** The live query for the account that this browser is logged in to. A service without accounts rejects it. */
   #account = {
     key: subscriptionKey(),

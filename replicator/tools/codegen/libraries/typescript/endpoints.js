@@ -48,6 +48,16 @@ export class Endpoints {
     return this.list[this.#at % this.list.length] ?? "";
   }
 
+  /**
+   * This page's URL at the current node, if its own node has failed and no service worker would answer a reload.
+   * @returns {string | undefined}
+   */
+  get detour() {
+    const [own = ""] = this.list;
+    if (!this.#isAtNode || this.current === own || navigator.serviceWorker?.controller) return undefined;
+    return location.href.startsWith(own) ? this.current + location.href.slice(own.length) : undefined;
+  }
+
   /** Switches from this node to the next one, unless another call has done so already. */
   leave(/** @type {string} */ endpoint) {
     if (this.current === endpoint) this.#at += 1;

@@ -7,7 +7,13 @@
 const handlers = new Set();
 /** The number of logins and logouts that are in flight. A reload would cut them short. */
 let changes = 0;
-/** For each client whose user has gone, the function that restarts its live queries. @type {Set<() => void>} */
+/**
+ * `restart` gets the results of a client's live queries again, after a handler has cleared them. `detour` returns the URL
+ * to load instead of a reload, if the page's own node has failed.
+ * @typedef {{ restart: () => void, detour: () => string | undefined }} Client
+ */
+
+/** The clients whose user has gone. @type {Set<Client>} */
 const pending = new Set();
 
 /** Calls `handler` instead of reloading the page. Returns a function that removes it. */
@@ -32,23 +38,25 @@ export async function changeLogin(change) {
 
 function clearPage() {
   if (changes > 0 || pending.size === 0 || typeof document === "undefined") return;
-  const restarts = [...pending];
+  const clients = [...pending];
   pending.clear();
-  if (handlers.size === 0) return reload();
+  if (handlers.size === 0) return reload(clients);
   try {
     for (const handler of handlers) handler();
   } catch (error) {
     console.error(error);
-    return reload();
+    return reload(clients);
   }
-  for (const restart of restarts) restart();
+  for (const client of clients) client.restart();
 }
 
-function reload() {
+function reload(/** @type {Client[]} */ clients) {
+  const detour = clients.map((client) => client.detour()).find(Boolean);
+  const load = () => (detour ? location.replace(detour) : location.reload());
   document.documentElement.style.setProperty("display", "none", "important"); // The reload may take long.
   // A router's navigation can cancel the reload. After a navigation to another page, the browser can show this one again.
-  for (const event of ["hashchange", "pageshow"]) addEventListener(event, () => location.reload());
-  location.reload();
+  for (const event of ["hashchange", "pageshow"]) addEventListener(event, load);
+  load();
 }
 
 /** Follows who a client's user is, and clears the page when that user has gone. */
@@ -61,11 +69,10 @@ export class UserWatch {
   #seen = new Map();
   /** The host name of the node that sends the stream. */
   #host = "";
-  #restart;
+  #client;
 
-  /** `restart` gets the results of all live queries again, after a handler has cleared them. */
-  constructor(/** @type {() => void} */ restart) {
-    this.#restart = restart;
+  constructor(/** @type {Client} */ client) {
+    this.#client = client;
   }
 
   /** Notes whom the node at `host` takes for the caller. Nodes before 0.9 don't say it. */
@@ -89,7 +96,7 @@ export class UserWatch {
 
   seeLogout() {
     this.#seen.clear();
-    pending.add(this.#restart);
+    pending.add(this.#client);
     clearPage();
   }
 }
