@@ -176,10 +176,10 @@ impl Hall {
         cx.emit(SEATS, &Changed { seat, free: true });
     }
 
-    /// Everybody may follow the seats.
+    /// The hall has no private events.
     #[topics]
-    fn may_follow(&self, topic: String) -> bool {
-        topic == SEATS
+    fn may_follow(&self, _topic: String) -> bool {
+        true
     }
 }
 

@@ -101,11 +101,11 @@ impl Hall {
         self.0.query("free", &serde_json::Map::new()).await
     }
 
-    /// Everybody may follow the seats.
-    pub async fn may_follow(&self, topic: String) -> Result<bool, replicator_client::CallError<serde_json::Value>> {
+    /// The hall has no private events.
+    pub async fn may_follow(&self, _topic: String) -> Result<bool, replicator_client::CallError<serde_json::Value>> {
         #[derive(serde::Serialize)]
-        struct __Arguments { topic: String }
-        self.0.query("may_follow", &__Arguments { topic }).await
+        struct __Arguments { _topic: String }
+        self.0.query("may_follow", &__Arguments { _topic }).await
     }
 
     /// The result of `seats` now, and again after each change.
@@ -129,9 +129,9 @@ impl Hall {
     }
 
     /// The result of `may_follow` now, and again after each change.
-    pub fn watch_may_follow(&self, topic: String) -> replicator_client::LiveResults<bool, serde_json::Value> {
+    pub fn watch_may_follow(&self, _topic: String) -> replicator_client::LiveResults<bool, serde_json::Value> {
         #[derive(serde::Serialize)]
-        struct __Arguments { topic: String }
-        self.0.watch("may_follow", &__Arguments { topic })
+        struct __Arguments { _topic: String }
+        self.0.watch("may_follow", &__Arguments { _topic })
     }
 }
