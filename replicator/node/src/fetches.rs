@@ -9,7 +9,10 @@ use replicator_machine::{Command, FetchMark, Outcome, PendingFetches};
 use replicator_replication::ReplicaRole;
 use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
-use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::{
+    sync::{Mutex, MutexGuard, watch},
+    time::{Instant, timeout_at},
+};
 use tokio_stream::wrappers::WatchStream;
 
 use crate::{
@@ -38,7 +41,7 @@ pub struct FetchQueue {
     attempts: Mutex<watch::Sender<()>>,
 }
 
-/// Makes [`FetchQueue::drain`] wait for an attempt of an at-most-once fetch.
+/// Makes a planned handover wait for an attempt of an at-most-once fetch.
 pub struct AttemptGuard {
     _receiver: watch::Receiver<()>,
 }
@@ -74,15 +77,17 @@ impl FetchQueue {
     }
 
     /// Prepares a planned handover: waits for the at-most-once fetches in flight, which the next primary could only
-    /// fail. No further attempt begins until the returned guard is dropped.
-    pub async fn drain(&self) -> MutexGuard<'_, watch::Sender<()>> {
-        let attempts = self.attempts.lock().await;
+    /// fail. No further attempt begins until the returned guard is dropped. Returns `None` if another handover
+    /// holds its guard for longer than [`DRAIN_MAX`].
+    pub(crate) async fn drain(&self) -> Option<MutexGuard<'_, watch::Sender<()>>> {
+        let deadline = Instant::now() + DRAIN_MAX;
+        let attempts = timeout_at(deadline, self.attempts.lock()).await.ok()?;
         if !attempts.is_closed() {
             let count = attempts.receiver_count();
             tracing::info!(count, "this node waits for the answers of other servers before its handover");
-            let _ = tokio::time::timeout(DRAIN_MAX, attempts.closed()).await;
+            let _ = timeout_at(deadline, attempts.closed()).await;
         }
-        attempts
+        Some(attempts)
     }
 
     #[must_use]

@@ -342,8 +342,8 @@ impl Node {
         tokio::spawn(images.clone().watch_barrier(running.clone()));
         tokio::spawn(self.changes.clone().record_primaries(running.strategy.clone()));
         tokio::spawn(self.commits.clone().run(running.clone(), logs.application.clone()));
-        StewardHost { identity: identity.clone(), applier: applier.clone(), changes: self.changes.clone() }
-            .start(&running);
+        let (changes, fetches) = (self.changes.clone(), self.fetches.clone());
+        StewardHost { identity: identity.clone(), applier: applier.clone(), changes, fetches }.start(&running);
         let comparison = Comparison {
             folder: folder.clone(),
             log: logs.application.clone(),

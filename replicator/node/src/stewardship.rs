@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use replicator_replication::{
     Placement,
     steward::{self, Change, ChangeResult, Condition, Host},
@@ -13,7 +14,9 @@ use replicator_replication::{
 use replicator_storage::Log as _;
 use replicator_types::{LogIndex, is_planted};
 
-use crate::{apply::ApplyHandle, changes::Changes, identity::NodeIdentity, replica::RunningReplica};
+use crate::{
+    apply::ApplyHandle, changes::Changes, fetches::FetchQueue, identity::NodeIdentity, replica::RunningReplica,
+};
 
 /// The window in which this node's election wins are counted, to detect flapping leadership.
 const FLAPPING_PERIOD: Duration = Duration::from_secs(60 * 60);
@@ -26,6 +29,7 @@ pub(crate) struct StewardHost {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) applier: ApplyHandle,
     pub(crate) changes: Arc<Changes>,
+    pub(crate) fetches: Arc<FetchQueue>,
 }
 
 impl StewardHost {
@@ -69,6 +73,13 @@ impl Host for StewardHost {
     fn record(&self, cause: String, what: String) {
         let changes = self.changes.clone();
         tokio::spawn(async move { changes.record_automatic(cause, what).await });
+    }
+
+    fn drain_for<'a>(&'a self, transfer: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let _paused = self.fetches.drain().await;
+            transfer.await;
+        })
     }
 }
 

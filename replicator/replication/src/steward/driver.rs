@@ -11,7 +11,7 @@ use replicator_steward::{Change, ChangeResult, Effect, Event, Peer, Report, Situ
 use replicator_types::DiskId;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{Host, StewardHandle, to_answer};
@@ -23,6 +23,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// Replaces [`PERIOD`] and [`REPORT_PERIOD`] while a change is waiting or running.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
+/// How long the host stays drained after a transfer has begun or failed, if further changes keep the steward busy.
+const DRAINED_MAX: Duration = Duration::from_secs(5);
 
 /// An event in the driver's queue. Timer ticks and changes of the group arrive separately.
 pub(super) enum Input {
@@ -50,6 +52,8 @@ pub(super) struct Driver {
     asked_at: BTreeMap<DiskId, Instant>,
     /// The members with a report RPC in flight.
     awaited: BTreeSet<DiskId>,
+    /// Keeps the host drained for the latest transfer. Dropped when the steward is idle, and so after the election.
+    drained: Option<oneshot::Sender<()>>,
 }
 
 impl Driver {
@@ -64,6 +68,7 @@ impl Driver {
             next_number: 0,
             asked_at: BTreeMap::new(),
             awaited: BTreeSet::new(),
+            drained: None,
         }
     }
 
@@ -81,6 +86,9 @@ impl Driver {
                 self.handle_input(input);
             }
             let (standing, is_busy) = (self.steward.standing(), self.steward.is_busy());
+            if !is_busy {
+                drop(self.drained.take());
+            }
             self.handle().standing.send_if_modified(|old| std::mem::replace(old, standing) != *old);
             self.ask_for_reports(if is_busy { BUSY_PERIOD } else { REPORT_PERIOD });
             tokio::select! {
@@ -153,7 +161,7 @@ impl Driver {
                 Effect::ChangeMembers(change) => {
                     self.start(async move { to_answer(strategy.group().change_members(change, version).await) });
                 }
-                Effect::Transfer(to) => self.start(async move { to_answer(strategy.transfer(to).await) }),
+                Effect::Transfer(to) => self.start_transfer(to),
                 Effect::Resign(to) => self.start(async move { to_answer(strategy.group().transfer(to).await) }),
                 Effect::LeaveChain => self.start(async move { to_answer(strategy.leave_chain().await) }),
                 Effect::RemoveFromChain(disk) => {
@@ -171,6 +179,24 @@ impl Driver {
                 Effect::Unfit(disks) => strategy.set_unfit_primaries(disks),
             }
         }
+    }
+
+    /// Like [`Self::start`] for a transfer of the primary role to `to`, but first [drains the host](Host::drain_for).
+    fn start_transfer(&mut self, to: DiskId) {
+        let (strategy, report) = (self.strategy.clone(), self.steward.report());
+        let transfer = async move { to_answer(strategy.transfer(to).await) };
+        // A stopping host is drained already. An unfit host may be unable to finish its work, and delays clients.
+        if report.is_stopping || report.lag.is_some() || !report.condition.is_sound || !report.condition.has_room {
+            return self.start(transfer);
+        }
+        let (host, inputs) = (self.host.clone(), self.handle().inputs.clone());
+        let (drained, idle) = oneshot::channel();
+        self.drained = Some(drained);
+        let until_idle = async move {
+            let _ = inputs.send(Input::Ended(transfer.await)); // Fails if the driver has ended.
+            let _ = timeout(DRAINED_MAX, idle).await; // `idle` ends when `drained` is dropped.
+        };
+        tokio::spawn(async move { host.drain_for(Box::pin(until_idle)).await });
     }
 
     /// Spawns `change`, and reports its result to the steward as [`Input::Ended`].

@@ -52,6 +52,12 @@ pub trait Host: Send + Sync + 'static {
 
     /// Records an automatic change for `replicator log changes`. `what` begins with a verb.
     fn record(&self, cause: String, what: String);
+
+    /// Finishes the work in flight that the next primary couldn't take over, and then runs `transfer`. Begins no such
+    /// work until `transfer` has ended.
+    fn drain_for<'a>(&'a self, transfer: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
+        transfer
+    }
 }
 
 /// An RPC between stewards.

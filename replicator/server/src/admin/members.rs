@@ -149,7 +149,6 @@ impl AdminApi {
             return Ok(());
         }
         let (record, target) = self.change(request, format!("make {name} the primary")).await.check(target).await?;
-        let _paused = node.fetches.drain().await;
         conclude(record, ask(node, Change::Transfer(target), until).await, refused).await
     }
 }

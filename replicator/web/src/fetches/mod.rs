@@ -6,7 +6,7 @@
 //!
 //! An at-most-once fetch is marked as sent in the log before each attempt, and unmarked if the attempt certainly had no
 //! effect. A new primary fails marked fetches instead of resending them, so a planned handover first waits for their
-//! results ([`FetchQueue::drain`]).
+//! results ([`AttemptGuard`]).
 //!
 //! A module can *withdraw* its fetches. Those that can't have arrived yet then fail instead of being sent.
 //!

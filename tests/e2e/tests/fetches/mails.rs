@@ -124,10 +124,10 @@ fn planned_handover_waits_for_the_answer_to_a_mail() {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (host, secret) = (listener.local_addr()?, s.file("mail.key", SECRET)?);
         let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
-        let mut cluster = s.prepare_with(3, 0, &settings).await?;
-        cluster.start_all().await?;
-        cluster.init(&module("mailer"), &[]).await?;
-        for (count, is_stop) in [(1, false), (2, true)] {
+        for way in ["transfer", "remove", "stop"] {
+            let mut cluster = s.prepare_with(3, 0, &settings).await?;
+            cluster.start_all().await?;
+            cluster.init(&module("mailer"), &[]).await?;
             cluster.wait_all_serve().await?;
             let primary = cluster.wait_primary().await?;
             let (log, since) = (cluster[primary].log.clone(), cluster[primary].log_bytes());
@@ -141,17 +141,17 @@ fn planned_handover_waits_for_the_answer_to_a_mail() {
                 .await?;
                 anyhow::Ok(stream.write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n").await?)
             };
-            let successor = cluster[cluster.others(primary)[0]].name.clone();
+            let name = cluster[if way == "remove" { primary } else { cluster.others(primary)[0] }].name.clone();
             let hand_over = async {
-                match is_stop {
-                    true => cluster[primary].shut_down().await,
-                    false => cluster.replicator(&["member", "transfer", &successor]).await?.exits(0).map(drop),
+                match way {
+                    "stop" => cluster[primary].shut_down().await,
+                    _ => cluster.replicator(&["member", way, &name]).await?.exits(0).map(drop),
                 }
             };
             tokio::try_join!(hand_over, answer)?;
             let answered = cluster.replicator(&["query", "answered"]).await?.exits(0)?.json()?;
             let failed = cluster.replicator(&["query", "failed"]).await?.exits(0)?.json()?;
-            ensure!(answered == count && failed == json!({}), "{answered} have an answer, and {failed} have failed");
+            ensure!(answered == 1 && failed == json!({}), "{way}: {answered} have an answer, and {failed} have failed");
         }
         Ok(())
     });
