@@ -88,8 +88,9 @@ async fn bid_until_the_end(s: &Scenario, module: &Path) -> Result<()> {
         browser.shows(tab, "lots.textContent.includes('A chair: no bid, over')", json!(true)).await?;
     }
 
-    browser.evaluate(&ann, "logout.click()").await?;
-    browser.shows(&ann, "login.hidden", json!(false)).await?;
+    // The logout hides the page and loads it anew, although its node is dead.
+    browser.evaluate(&ann, "window.hasAnnsData = true; logout.click()").await?;
+    browser.shows(&ann, "[window.hasAnnsData === true, login.hidden]", json!([false, false])).await?;
     send_login(&mut browser, &ann, "logIn", "ANN", "wrong horse").await?;
     browser.shows(&ann, "message.textContent", json!("the password is wrong")).await?;
     send_login(&mut browser, &ann, "logIn", "ANN", "correct horse").await?;
