@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Browser, Cluster, DEFAULT_TIMEOUT, Scenario, Tab, module, read_http_request, replicator, run, scenario, source,
+    Browser, Cluster, DEFAULT_TIMEOUT, Scenario, Tab, Way, module, read_http_request, replicator, run, scenario, source,
 };
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt as _, net::TcpListener, time::timeout};
@@ -88,9 +88,16 @@ async fn bid_until_the_end(s: &Scenario, module: &Path) -> Result<()> {
         browser.shows(tab, "lots.textContent.includes('A chair: no bid, over')", json!(true)).await?;
     }
 
-    // The logout hides the page and loads it anew, although its node is dead.
-    browser.evaluate(&ann, "window.hasAnnsData = true; logout.click()").await?;
-    browser.shows(&ann, "[window.hasAnnsData === true, login.hidden]", json!([false, false])).await?;
+    // A logout loads the page anew, although its node is dead. A proxy without retries can't serve all of a page's files
+    // now, so there the page clears itself instead.
+    let is_behind_proxy = first.way != Way::Direct;
+    if is_behind_proxy {
+        let clear = "import(`${document.baseURI}generated/index.js`).then(({ Auction }) => { \
+                     new Auction().cluster.onLogout(() => lots.replaceChildren()); })";
+        browser.evaluate(&ann, clear).await?;
+    }
+    browser.evaluate(&ann, "window.isOldPage = true; logout.click()").await?;
+    browser.shows(&ann, "[window.isOldPage === true, login.hidden]", json!([is_behind_proxy, false])).await?;
     send_login(&mut browser, &ann, "logIn", "ANN", "wrong horse").await?;
     browser.shows(&ann, "message.textContent", json!("the password is wrong")).await?;
     send_login(&mut browser, &ann, "logIn", "ANN", "correct horse").await?;
