@@ -41,7 +41,7 @@ async fn find_fault(cluster: &Cluster, flags: [&str; 2]) -> Result<Value> {
 fn name_of_a_numbered_account_gets_a_note() {
     scenario(async |s| {
         let app = Folder::new(s, "shop").await?;
-        app.write("app.ts", &SHOP.replace("accounts: true", r#"accounts: "numbered""#))?;
+        app.write("app.ts", SHOP.replace("accounts: true", r#"accounts: "numbered""#))?;
         app.run("module build --out shop.wasm").await?.exits(0)?;
         let cluster = s.cluster(3, &app.0.join("shop.wasm")).await?;
         cluster.replicator(&["call", "--user", "account:#1", "order"]).await?;
