@@ -93,7 +93,7 @@ impl ClientBuilder {
 
     /// Whether all sessions of the client share one `ExecuteStream` per node, and all queries one `QueryStream`.
     /// Requests that are ready at the same moment then share a message, which costs a tenth of separate unary calls.
-    /// [`Session::execute`] and [`Client::query`] behave the same either way.
+    /// [`Session::execute`](crate::Session::execute) and [`Client::query`] behave the same either way.
     ///
     /// By default, the client uses streams only while there are concurrent calls. If a stream fails, for example
     /// because a proxy cuts or buffers it, its calls fall back to unary RPCs. With `true`, the client always uses
