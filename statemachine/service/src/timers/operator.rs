@@ -28,7 +28,7 @@ struct List<'a> {
 
 #[derive(Default, Serialize)]
 struct Check<'a> {
-    /// By method, the number of one-shot timers whose method or arguments this version of the service lacks.
+    /// By method, the number of timers that this version of the service can't run.
     unknown: BTreeMap<&'a str, usize>,
     /// The `skip` of the next query. None after the last timer.
     next: Option<usize>,
@@ -56,9 +56,8 @@ impl Timers {
     ) -> String {
         let query = parse(query);
         let Some(skip) = query["$check_timers"]["skip"].as_u64() else { return self.list(&query) };
-        let is_known = |call: &str| methods.is_none_or(|methods| arguments_of(call, methods).is_some());
         // A call that is only a method's name has no arguments to convert.
-        let fits = |call: &str| is_known(call) && (call.starts_with('"') || convert(call).is_some());
+        let converts = |call: &str| call.starts_with('"') || convert(call).is_some();
         let (mut check, mut bytes) = (Check::default(), 0);
         for (index, (timer, call)) in self.calls.iter().enumerate().skip(skip as usize) {
             if bytes >= CHECKED_BYTES_MAX {
@@ -66,7 +65,10 @@ impl Timers {
                 break;
             }
             bytes += call.len();
-            if self.details.get(&timer.number).is_none_or(|details| details.every_us == 0) && !fits(call) {
+            // The conversion drops unknown arguments, but only a repeating timer runs with its converted call.
+            let is_repeated = self.details.get(&timer.number).is_some_and(|details| details.every_us > 0);
+            let is_known = is_repeated || methods.is_none_or(|methods| has_only_known_names(call, methods));
+            if !is_known || !converts(call) {
                 *check.unknown.entry(method_of(call)).or_default() += 1;
             }
         }
@@ -122,6 +124,13 @@ impl Timers {
         }
         json(&One("ok", &timer.is_some_and(|timer| self.cancel(timer))))
     }
+}
+
+/// Returns true if `methods` has the method of `call`, and that method has each argument that `call` names.
+fn has_only_known_names(call: &str, methods: TimerMethods) -> bool {
+    let Some(names) = arguments_of(call, methods) else { return false };
+    let parsed = parse(call.as_bytes());
+    parsed[method_of(call)].as_object().is_none_or(|given| given.keys().all(|name| names.contains(&name.as_str())))
 }
 
 fn parse(request: &[u8]) -> Value {

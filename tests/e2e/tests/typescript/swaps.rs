@@ -203,3 +203,40 @@ fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_n
         Ok(())
     });
 }
+
+/// A service whose request `book` sets the timers `once` and `daily`, each with the argument `room`.
+const ALARMS: &str = r#"import { request, service, t, timer } from "replicator";
+const once = timer({ room: t.int }, () => {});
+const daily = timer({ room: t.int }, () => {});
+const book = request({}, (cx) => {
+  cx.after(86_400_000, once, { room: 1 });
+  cx.every(86_400_000, daily, { room: 1 });
+});
+export default service({ app: "alarms", methods: { book }, timers: { once, daily } });"#;
+
+/// Builds [`ALARMS`] with each text of `changes` replaced.
+async fn build_alarms(app: &Folder, name: &str, changes: &[(&str, &str)]) -> Result<String> {
+    app.write("app.ts", changes.iter().fold(ALARMS.to_owned(), |source, (old, new)| source.replace(old, new)))?;
+    build(app, name, &[]).await
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn swap_asks_about_exactly_the_timers_that_would_fail() {
+    scenario(async |s| {
+        let app = Folder::new(s, "alarms").await?;
+        let first = build_alarms(&app, "first", &[]).await?;
+        let removed = build_alarms(&app, "removed", &[("room: t.int", ""), ("room: 1", "")]).await?;
+        let renamed = build_alarms(&app, "renamed", &[("room", "suite")]).await?;
+        let cluster = s.cluster(1, Path::new(&first)).await?;
+        cluster.replicator(&["call", "book"]).await?.exits(0)?;
+        let saved = s.dir().join("saved").display().to_string();
+        // A repeated timer runs without an argument that has gone.
+        for (module, does_daily_fail) in [(&removed, false), (&renamed, true)] {
+            let refused = cluster.replicator(&["module", "activate", module, "--save-dir", &saved]).await?;
+            ensure!(refused.stderr.contains("daily: 1 waiting timer") == does_daily_fail, "{refused:?}");
+            refused.exits(1)?.complains_of(&["once: 1 waiting timer", "--yes"])?;
+        }
+        Ok(())
+    });
+}

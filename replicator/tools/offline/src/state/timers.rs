@@ -1,5 +1,5 @@
-//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the one-shot timers that the new
-//! version can't run. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
+//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the timers that the new version
+//! can't run. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
 
 use std::collections::{BTreeMap, HashSet, btree_map};
 
@@ -13,7 +13,7 @@ use crate::OfflineError;
 /// The privileged user that may list a service's timers.
 pub const TIMERS_USER: &str = "operator:timers";
 
-/// After a swap, counts by method the one-shot timers that the new module can't run. `machine` runs that module, and
+/// After a swap, counts by method the timers that the new module can't run. `machine` runs that module, and
 /// `kept` is its snapshot. A module with timers that was built with release 0.8 reports none.
 pub(crate) fn find_unknown_timers(kept: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
     let info = kept.module.info();
