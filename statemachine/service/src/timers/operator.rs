@@ -28,8 +28,8 @@ struct List<'a> {
 
 #[derive(Default, Serialize)]
 struct Check<'a> {
-    /// By method, the number of timers that this version of the service can't run.
-    unknown: BTreeMap<&'a str, usize>,
+    /// By method, the numbers of the timers that this version of the service can't run.
+    unknown: BTreeMap<&'a str, Vec<u64>>,
     /// The `skip` of the next query. None after the last timer.
     next: Option<usize>,
 }
@@ -69,7 +69,7 @@ impl Timers {
             let is_repeated = self.details.get(&timer.number).is_some_and(|details| details.every_us > 0);
             let is_known = is_repeated || methods.is_none_or(|methods| has_only_known_names(call, methods));
             if !is_known || !converts(call) {
-                *check.unknown.entry(method_of(call)).or_default() += 1;
+                check.unknown.entry(method_of(call)).or_default().push(timer.number);
             }
         }
         json(&One("ok", &check))

@@ -237,6 +237,14 @@ fn swap_asks_about_exactly_the_timers_that_would_fail() {
             ensure!(refused.stderr.contains("daily: 1 waiting timer") == does_daily_fail, "{refused:?}");
             refused.exits(1)?.complains_of(&["once: 1 waiting timer", "--yes"])?;
         }
+
+        // Timers that fail already are no reason to ask again. But a swap that mends them may break as many others.
+        let later = build_alarms(&app, "later", &[("room", "suite"), ("86_400_000", "90_000_000")]).await?;
+        cluster.replicator(&["module", "activate", &renamed, "--save-dir", &saved, "--yes"]).await?.exits(0)?;
+        cluster.replicator(&["module", "activate", &later]).await?.exits(0)?;
+        cluster.replicator(&["call", "book"]).await?.exits(0)?;
+        let back = cluster.replicator(&["module", "activate", &first, "--save-dir", &saved]).await?;
+        back.exits(1)?.complains_of(&["once: 1 waiting timer", "--yes"])?;
         Ok(())
     });
 }
