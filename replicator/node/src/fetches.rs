@@ -11,7 +11,7 @@ use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
 use tokio::{
     sync::{Mutex, MutexGuard, watch},
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_stream::wrappers::WatchStream;
 
@@ -29,6 +29,8 @@ const LOG_MAX: Duration = Duration::from_secs(10);
 const MARKS_AT_ONCE: usize = 256;
 /// Timeout of [`FetchQueue::drain`]. With the handover's own timeout, a shutdown takes less than a minute.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// How long a chain's sealed head goes on sending fetches. A head that stays sealed is cut off, and has a successor.
+const SEALED_MAX: Duration = Duration::from_secs(5);
 
 /// The module's pending fetches (outgoing HTTP requests without a logged response) in this replica's applied state.
 pub struct FetchQueue {
@@ -59,9 +61,18 @@ impl FetchQueue {
 
     /// Keeps `is_primary` up to date until the replication group shuts down.
     pub(crate) async fn follow_role(self: Arc<Self>, running: Arc<RunningReplica>) {
-        let mut views = WatchStream::new(running.strategy.view());
-        while let Some(view) = views.next().await {
-            self.is_primary.send_replace(view.role == ReplicaRole::Primary);
+        let (mut views, is_chain) = (running.strategy.view(), running.strategy.chain().is_some());
+        loop {
+            // Each reconfiguration of a chain seals the head, which mostly stays the head. Ending its turn would fail
+            // the at-most-once fetches in flight, so wait for its role in the next configuration.
+            if is_chain {
+                let _ = timeout(SEALED_MAX, views.wait_for(|view| view.role != ReplicaRole::Candidate)).await;
+            }
+            let is_primary = views.borrow_and_update().role == ReplicaRole::Primary;
+            self.is_primary.send_replace(is_primary);
+            if views.changed().await.is_err() {
+                return;
+            }
         }
     }
 

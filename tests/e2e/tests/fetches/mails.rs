@@ -157,6 +157,36 @@ fn planned_handover_waits_for_the_answer_to_a_mail() {
     });
 }
 
+#[test]
+fn head_of_a_chain_keeps_its_mail_while_another_member_restarts() {
+    scenario(async |s| {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let (host, secret) = (listener.local_addr()?, s.file("mail.key", SECRET)?);
+        let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
+        let mut cluster = s.prepare_with(3, 0, &format!("mode = \"chain\"\n{settings}")).await?;
+        cluster.start_all().await?;
+        cluster.init(&module("mailer"), &[]).await?;
+        cluster.wait_all_serve().await?;
+        let primary = cluster.wait_primary().await?;
+        let other = cluster.others(primary)[0];
+        cluster.replicator(&["call", "send", &format!("http://{host}/send"), "1", TEXT]).await?.exits(0)?;
+        let (mut stream, _) = listener.accept().await?;
+        read_http_request(&mut stream).await?;
+
+        cluster[other].shut_down().await?;
+        cluster.restart(other).await?;
+        cluster.wait_all_serve().await?;
+        stream.write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n").await?;
+        wait_until("the mail has its answer", async || {
+            let answered = cluster.replicator(&["query", "answered"]).await?.exits(0)?.json()?;
+            let failed = cluster.replicator(&["query", "failed"]).await?.exits(0)?.json()?;
+            ensure!(answered == 1 && failed == json!({}), "{answered} have an answer, and {failed} have failed");
+            Ok(())
+        })
+        .await
+    });
+}
+
 /// Compares what the server has seen with the failures that the module has got.
 fn check(inbox: &Inbox, count: usize, failed: &BTreeMap<u64, bool>) -> Result<()> {
     let mut copies = vec![0; count];
