@@ -28,7 +28,7 @@ struct List<'a> {
 
 #[derive(Default, Serialize)]
 struct Check<'a> {
-    /// By method, the numbers of the timers that this version of the service can't run.
+    /// By method, the numbers of the timers that don't [fit](fits) this version of the service.
     unknown: BTreeMap<&'a str, Vec<u64>>,
     /// The `skip` of the next query. None after the last timer.
     next: Option<usize>,
@@ -47,7 +47,7 @@ struct Listed<'a> {
 }
 
 impl Timers {
-    /// Handles a query of [`OPERATOR`]. `convert` returns None for a call whose arguments don't fit this version.
+    /// Handles a query of [`OPERATOR`]. `convert` encodes a call anew, as this version reads it.
     pub(crate) fn query(
         &self,
         query: &[u8],
@@ -56,8 +56,6 @@ impl Timers {
     ) -> String {
         let query = parse(query);
         let Some(skip) = query["$check_timers"]["skip"].as_u64() else { return self.list(&query) };
-        // A call that is only a method's name has no arguments to convert.
-        let converts = |call: &str| call.starts_with('"') || convert(call).is_some();
         let (mut check, mut bytes) = (Check::default(), 0);
         for (index, (timer, call)) in self.calls.iter().enumerate().skip(skip as usize) {
             if bytes >= CHECKED_BYTES_MAX {
@@ -65,10 +63,7 @@ impl Timers {
                 break;
             }
             bytes += call.len();
-            // The conversion drops unknown arguments, but only a repeating timer runs with its converted call.
-            let is_repeated = self.details.get(&timer.number).is_some_and(|details| details.every_us > 0);
-            let is_known = is_repeated || methods.is_none_or(|methods| has_only_known_names(call, methods));
-            if !is_known || !converts(call) {
+            if methods.is_some_and(|methods| arguments_of(call, methods).is_none()) || !fits(call, convert) {
                 check.unknown.entry(method_of(call)).or_default().push(timer.number);
             }
         }
@@ -126,11 +121,24 @@ impl Timers {
     }
 }
 
-/// Returns true if `methods` has the method of `call`, and that method has each argument that `call` names.
-fn has_only_known_names(call: &str, methods: TimerMethods) -> bool {
-    let Some(names) = arguments_of(call, methods) else { return false };
-    let parsed = parse(call.as_bytes());
-    parsed[method_of(call)].as_object().is_none_or(|given| given.keys().all(|name| names.contains(&name.as_str())))
+/// Returns true if this version can read `call`, and drops none of its arguments or their fields.
+fn fits(call: &str, convert: fn(&str) -> Option<String>) -> bool {
+    // A call that is only a method's name stands for a call with no arguments.
+    let spelled_out = || call.starts_with('"').then(|| convert(&format!("{{{call}:{{}}}}"))).flatten();
+    let Some(converted) = convert(call).or_else(spelled_out) else { return false };
+    let method = method_of(call);
+    converted == call || has_all_fields(&parse(call.as_bytes())[method], &parse(converted.as_bytes())[method])
+}
+
+/// Returns true if `new` has each field of `old`, at any depth.
+fn has_all_fields(old: &Value, new: &Value) -> bool {
+    match old {
+        Value::Object(fields) => {
+            fields.iter().all(|(name, old)| new.get(name).is_some_and(|new| has_all_fields(old, new)))
+        }
+        Value::Array(items) => items.iter().enumerate().all(|(index, old)| has_all_fields(old, &new[index])),
+        _ => true,
+    }
 }
 
 fn parse(request: &[u8]) -> Value {

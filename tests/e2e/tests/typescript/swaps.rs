@@ -204,13 +204,14 @@ fn waiting_timers_and_runs_are_checked_before_a_swap_and_votes_agree_on_random_n
     });
 }
 
-/// A service whose request `book` sets the timers `once` and `daily`, each with the argument `room`.
+/// A service whose request `book` sets the timers `once` and `daily`, each with the arguments `to` and `room`.
 const ALARMS: &str = r#"import { request, service, t, timer } from "replicator";
-const once = timer({ room: t.int }, () => {});
-const daily = timer({ room: t.int }, () => {});
+const to = t.list(t.object({ phone: t.string.optional() }));
+const once = timer({ to, room: t.int }, () => {});
+const daily = timer({ to, room: t.int }, () => {});
 const book = request({}, (cx) => {
-  cx.after(86_400_000, once, { room: 1 });
-  cx.every(86_400_000, daily, { room: 1 });
+  cx.after(86_400_000, once, { to: [{ phone: "110" }], room: 1 });
+  cx.every(86_400_000, daily, { to: [{ phone: "110" }], room: 1 });
 });
 export default service({ app: "alarms", methods: { book }, timers: { once, daily } });"#;
 
@@ -222,21 +223,23 @@ async fn build_alarms(app: &Folder, name: &str, changes: &[(&str, &str)]) -> Res
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
-fn swap_asks_about_exactly_the_timers_that_would_fail() {
+fn swap_asks_about_exactly_the_timers_that_would_fail_or_lose_values() {
     scenario(async |s| {
         let app = Folder::new(s, "alarms").await?;
         let first = build_alarms(&app, "first", &[]).await?;
         let removed = build_alarms(&app, "removed", &[("room: t.int", ""), ("room: 1", "")]).await?;
         let renamed = build_alarms(&app, "renamed", &[("room", "suite")]).await?;
+        let other_field = build_alarms(&app, "other_field", &[("phone", "mobile")]).await?;
+        let further = [("t.object({", "t.object({ fax: t.string.optional(),")];
+        let further_field = build_alarms(&app, "further_field", &further).await?;
         let cluster = s.cluster(1, Path::new(&first)).await?;
         cluster.replicator(&["call", "book"]).await?.exits(0)?;
         let saved = s.dir().join("saved").display().to_string();
-        // A repeated timer runs without an argument that has gone.
-        for (module, does_daily_fail) in [(&removed, false), (&renamed, true)] {
+        for module in [&removed, &renamed, &other_field] {
             let refused = cluster.replicator(&["module", "activate", module, "--save-dir", &saved]).await?;
-            ensure!(refused.stderr.contains("daily: 1 waiting timer") == does_daily_fail, "{refused:?}");
-            refused.exits(1)?.complains_of(&["once: 1 waiting timer", "--yes"])?;
+            refused.exits(1)?.complains_of(&["once: 1 waiting timer", "daily: 1 waiting timer", "--yes"])?;
         }
+        cluster.replicator(&["module", "activate", &further_field, "--save-dir", &saved]).await?.exits(0)?;
 
         // Timers that fail already are no reason to ask again. But a swap that mends them may break as many others.
         let later = build_alarms(&app, "later", &[("room", "suite"), ("86_400_000", "90_000_000")]).await?;

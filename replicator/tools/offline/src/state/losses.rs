@@ -41,7 +41,8 @@ pub enum LossKind {
     Risk,
     /// Repeating timers whose method the new version lacks. [`Loss::what`] holds the method.
     Timers,
-    /// Timers that the new version can't run. They stay, but fail. [`Loss::what`] holds the method.
+    /// Timers that stay, but fail in the new version, or run without some of their values. [`Loss::what`] holds the
+    /// method.
     UnknownTimers,
     /// A top-level variable of a TypeScript service that calls have changed.
     Variable,

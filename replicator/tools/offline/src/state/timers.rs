@@ -1,5 +1,5 @@
 //! Finds the timers whose work a swap loses: the repeating timers that it ends, and the timers that the new version
-//! can't run. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
+//! can't read whole. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
 
 use std::collections::{BTreeMap, HashSet, btree_map};
 
@@ -13,7 +13,7 @@ use crate::OfflineError;
 /// The privileged user that may list a service's timers.
 pub const TIMERS_USER: &str = "operator:timers";
 
-/// The timers that a module can't run: the method of each, by timer number.
+/// The timers whose calls a module can't read, or reads without some of their values: the method of each, by timer number.
 pub(crate) struct UnknownTimers(BTreeMap<u64, String>);
 
 impl UnknownTimers {
@@ -47,7 +47,7 @@ impl UnknownTimers {
         Ok(Self(methods))
     }
 
-    /// Counts the timers by method. Leaves out the timers that the module `before` the swap couldn't run either.
+    /// Counts the timers by method. Leaves out the timers that the module `before` the swap couldn't read either.
     pub(crate) fn into_losses(self, before: &Self) -> Vec<Loss> {
         let broken = self.0.into_iter().filter(|(number, _)| !before.0.contains_key(number));
         to_losses(LossKind::UnknownTimers, count_methods(broken.map(|(_, method)| method))).collect()
