@@ -26,7 +26,7 @@ use crate::{
     rehearsal::{assess_takeover, take_over},
     replay::READ_BYTES_MAX,
     spool::Spool,
-    state::{UnknownTimers, active_module},
+    state::active_module,
     workflows::WaitingRuns,
 };
 
@@ -371,10 +371,9 @@ impl ModuleComparison {
         if was_nearly_all && waiting.all.count == 0 && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
-        let unknown = UnknownTimers::find(&written, &mut old)?;
         let kept;
         (kept, self.takeover) = take_over(&mut old, self.new.0, modules)?;
-        (self.losses, self.stranded) = assess_takeover(old, &{ written }, waiting, &unknown, &kept)?;
+        (self.losses, self.stranded) = assess_takeover(old, &{ written }, waiting, &kept)?;
         let Some(at) = kept.first_difference(reached) else {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         };

@@ -10,7 +10,7 @@ use replicator_machine::{Machine, ModuleSource};
 use replicator_types::{LogIndex, ModuleHash, Position};
 
 use crate::{
-    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, state::UnknownTimers,
+    History, Losses, ModuleState, Modules, OfflineError, Progress, Replay, StrandedRuns, state::find_unknown_timers,
     workflows::WaitingRuns,
 };
 
@@ -56,7 +56,6 @@ pub fn rehearse(
     let written = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let waiting = WaitingRuns::list(&mut machine)?;
     let variables = crate::check::find_lost_variables(&mut machine)?;
-    let unknown = UnknownTimers::find(&written, &mut machine)?;
     // Advance the clock: in a real swap, migrations see the current time, not the last entry's.
     machine.skip_time(UNIX_EPOCH.elapsed().map_or(0, |now| now.as_micros() as i64));
     let began = Instant::now();
@@ -67,7 +66,7 @@ pub fn rehearse(
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let forced_backfills = crate::check::find_forced_backfills(&kept, &mut machine)?;
     let new = (hash, machine.stats().module_description);
-    let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &unknown, &kept)?;
+    let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
     losses.list.extend(variables);
     losses.list.extend(crate::visitors::find_lockout(history, until, &written, (&module, &interface))?);
     losses.list.extend(crate::visitors::find_new_token_logins(&written.interface(), &interface));
@@ -98,19 +97,18 @@ pub fn rehearse_app_config(
     Ok((losses, stranded))
 }
 
-/// Finds the data that a swap loses or endangers, and the workflow runs that can't resume. `written`, `waiting` and
-/// `unknown` come from the old module. `kept` is the snapshot of the new module, which `machine` now runs.
+/// Finds the data that a swap loses or endangers, and the workflow runs that can't resume. `written` and `waiting` come
+/// from the old module. `kept` is the snapshot of the new module, which `machine` now runs.
 pub(crate) fn assess_takeover(
     mut machine: Machine,
     written: &ModuleState,
     waiting: WaitingRuns,
-    unknown: &UnknownTimers,
     kept: &ModuleState,
 ) -> Result<(Losses, StrandedRuns), OfflineError> {
     let mut risks = Vec::from_iter(waiting.find_risk(&machine));
     let stranded = waiting.check(&mut machine)?;
     risks.extend(crate::check::find_risks(kept, &mut machine)?);
-    risks.extend(UnknownTimers::find(kept, &mut machine)?.into_losses(unknown));
+    risks.extend(find_unknown_timers(kept, &mut machine)?);
     drop(machine); // Frees its memory for the comparison.
     let mut losses = Losses::between(written, kept)?;
     losses.list.extend(risks);

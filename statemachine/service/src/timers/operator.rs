@@ -28,8 +28,8 @@ struct List<'a> {
 
 #[derive(Default, Serialize)]
 struct Check<'a> {
-    /// By method, the numbers of the timers that don't [fit](fits) this version of the service.
-    unknown: BTreeMap<&'a str, Vec<u64>>,
+    /// By method, the number of timers that don't [fit](fits) this version of the service.
+    unknown: BTreeMap<&'a str, usize>,
     /// The `skip` of the next query. None after the last timer.
     next: Option<usize>,
 }
@@ -57,14 +57,14 @@ impl Timers {
         let query = parse(query);
         let Some(skip) = query["$check_timers"]["skip"].as_u64() else { return self.list(&query) };
         let (mut check, mut bytes) = (Check::default(), 0);
-        for (index, (timer, call)) in self.calls.iter().enumerate().skip(skip as usize) {
+        for (index, call) in self.calls.values().enumerate().skip(skip as usize) {
             if bytes >= CHECKED_BYTES_MAX {
                 check.next = Some(index);
                 break;
             }
             bytes += call.len();
             if methods.is_some_and(|methods| arguments_of(call, methods).is_none()) || !fits(call, convert) {
-                check.unknown.entry(method_of(call)).or_default().push(timer.number);
+                *check.unknown.entry(method_of(call)).or_default() += 1;
             }
         }
         json(&One("ok", &check))

@@ -241,13 +241,10 @@ fn swap_asks_about_exactly_the_timers_that_would_fail_or_lose_values() {
         }
         cluster.replicator(&["module", "activate", &further_field, "--save-dir", &saved]).await?.exits(0)?;
 
-        // Timers that fail already are no reason to ask again. But a swap that mends them may break as many others.
-        let later = build_alarms(&app, "later", &[("room", "suite"), ("86_400_000", "90_000_000")]).await?;
-        cluster.replicator(&["module", "activate", &renamed, "--save-dir", &saved, "--yes"]).await?.exits(0)?;
-        cluster.replicator(&["module", "activate", &later]).await?.exits(0)?;
-        cluster.replicator(&["call", "book"]).await?.exits(0)?;
-        let back = cluster.replicator(&["module", "activate", &first, "--save-dir", &saved]).await?;
-        back.exits(1)?.complains_of(&["once: 1 waiting timer", "--yes"])?;
+        // An accepted loss hides no later one.
+        cluster.replicator(&["module", "activate", &other_field, "--save-dir", &saved, "--yes"]).await?.exits(0)?;
+        let refused = cluster.replicator(&["module", "activate", &renamed, "--save-dir", &saved]).await?;
+        refused.exits(1)?.complains_of(&["once: 1 waiting timer", "daily: 1 waiting timer", "--yes"])?;
         Ok(())
     });
 }

@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use replicator_machine::{Machine, ModuleSource, SharedModule, SwapError, description::word, prepare};
 
-pub(crate) use self::timers::UnknownTimers;
+pub(crate) use self::timers::find_unknown_timers;
 pub use self::{
     collections::{Collection, Table},
     differences::{StateDifference, StateDifferences},

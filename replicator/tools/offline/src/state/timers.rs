@@ -13,45 +13,29 @@ use crate::OfflineError;
 /// The privileged user that may list a service's timers.
 pub const TIMERS_USER: &str = "operator:timers";
 
-/// The timers whose calls a module can't read, or reads without some of their values: the method of each, by timer number.
-pub(crate) struct UnknownTimers(BTreeMap<u64, String>);
-
-impl UnknownTimers {
-    /// Checks the module that `machine` runs, whose snapshot is `state`. A module with timers that was built with
-    /// release 0.8 reports none.
-    pub(crate) fn find(state: &ModuleState, machine: &mut Machine) -> Result<Self, OfflineError> {
-        let (info, mut methods) = (state.module.info(), BTreeMap::new());
-        // A service without any timer method keeps the timers, but is never called for them.
-        if !info.wants_timers() {
-            let timers = state.stream.service_timers().filter(|_| !info.wants_ticks());
-            for (id, call) in timers.into_iter().flat_map(|timers| entries(timers, "calls")) {
-                if let Some(Token::Integer(number)) = field(id, "number").map(|number| number.token()) {
-                    methods.insert(number as u64, method_of(call));
-                }
-            }
-            return Ok(Self(methods));
-        }
-        let user = User::try_from(TIMERS_USER.to_owned()).expect("the name is short");
-        let mut next = Some(0);
-        while let Some(skip) = next {
-            let query = json!({ "$check_timers": { "skip": skip } }).to_string();
-            let outcome = machine.query_as(Some(&user), None, query.as_bytes()).map_err(OfflineError::Query)?;
-            let QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } = outcome else { break };
-            let check: Value = serde_json::from_slice(&reply).unwrap_or_default();
-            for (method, numbers) in check["ok"]["unknown"].as_object().into_iter().flatten() {
-                let numbers = numbers.as_array().into_iter().flatten().filter_map(Value::as_u64);
-                methods.extend(numbers.map(|number| (number, method.clone())));
-            }
-            next = check["ok"]["next"].as_u64().filter(|next| *next > skip);
-        }
-        Ok(Self(methods))
+/// After a swap, counts by method the timers whose calls the new module can't read whole. `machine` runs that
+/// module, and `kept` is its snapshot. A module with timers that was built with release 0.8 reports none.
+pub(crate) fn find_unknown_timers(kept: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
+    let info = kept.module.info();
+    // A service without any timer method keeps the timers, but is never called for them.
+    if !info.wants_timers() {
+        let timers = kept.stream.service_timers().filter(|_| !info.wants_ticks());
+        let calls = timers.into_iter().flat_map(|timers| entries(timers, "calls")).map(|(_, call)| call);
+        return Ok(to_losses(LossKind::UnknownTimers, count_methods(calls)).collect());
     }
-
-    /// Counts the timers by method. Leaves out the timers that the module `before` the swap couldn't read either.
-    pub(crate) fn into_losses(self, before: &Self) -> Vec<Loss> {
-        let broken = self.0.into_iter().filter(|(number, _)| !before.0.contains_key(number));
-        to_losses(LossKind::UnknownTimers, count_methods(broken.map(|(_, method)| method))).collect()
+    let user = User::try_from(TIMERS_USER.to_owned()).expect("the name is short");
+    let (mut counts, mut next) = (BTreeMap::<String, u64>::new(), Some(0));
+    while let Some(skip) = next {
+        let query = json!({ "$check_timers": { "skip": skip } }).to_string();
+        let outcome = machine.query_as(Some(&user), None, query.as_bytes()).map_err(OfflineError::Query)?;
+        let QueryOutcome::Answered { result: RequestResult::Reply(reply), .. } = outcome else { break };
+        let check: Value = serde_json::from_slice(&reply).unwrap_or_default();
+        for (method, count) in check["ok"]["unknown"].as_object().into_iter().flatten() {
+            *counts.entry(method.clone()).or_default() += count.as_u64().unwrap_or(0);
+        }
+        next = check["ok"]["next"].as_u64().filter(|next| *next > skip);
     }
+    Ok(to_losses(LossKind::UnknownTimers, counts.into_iter()).collect())
 }
 
 /// Leaves out the SDK's own timers, whose methods begin with `$`. The check of workflow runs covers their work.
@@ -77,21 +61,17 @@ pub(super) fn ended((old, new): (Packed<'_>, Packed<'_>)) -> impl Iterator<Item 
         numbers.remove(&number);
     }
     let has_ended = |id| field(id, "number").is_some_and(|number| numbers.contains(&number));
-    let methods = entries(old, "calls").filter(|(id, _)| has_ended(*id)).map(|(_, call)| method_of(call));
-    to_losses(LossKind::Timers, count_methods(methods))
+    let calls = entries(old, "calls").filter(|(id, _)| has_ended(*id)).map(|(_, call)| call);
+    to_losses(LossKind::Timers, count_methods(calls))
 }
 
-fn count_methods(methods: impl Iterator<Item = String>) -> btree_map::IntoIter<String, u64> {
+fn count_methods<'a>(calls: impl Iterator<Item = Packed<'a>>) -> btree_map::IntoIter<String, u64> {
     let mut counts = BTreeMap::<String, u64>::new();
-    for method in methods {
-        *counts.entry(method).or_default() += 1;
+    for call in calls {
+        // A call is JSON, such as `{"clean":{"lot":7}}`.
+        *counts.entry(call.to_text().split('"').nth(1).unwrap_or_default().to_owned()).or_default() += 1;
     }
     counts.into_iter()
-}
-
-/// Returns the method of a call, which is JSON such as `{"clean":{"lot":7}}`.
-fn method_of(call: Packed<'_>) -> String {
-    call.to_text().split('"').nth(1).unwrap_or_default().to_owned()
 }
 
 fn field<'a>(value: Packed<'a>, name: &str) -> Option<Packed<'a>> {
