@@ -184,13 +184,15 @@ fn settle(stage: &mut Stage) {
 struct Caller {
     at: usize,
     channel: Channel,
+    /// The bearer token of the calls as a user. It has a name, so both versions admit it.
     token: String,
 }
 
 impl Caller {
     fn at(at: usize) -> Self {
         let endpoint = Endpoint::from_shared(format!("http://{}", client_address(at))).expect("it is a URL");
-        Self { at, channel: SimulatedNetwork(HOST).channel(endpoint), token: provider::issue_token(&name(at)).0 }
+        let (token, _) = provider::issue_token_with_name(&name(at), Some("Ann"));
+        Self { at, channel: SimulatedNetwork(HOST).channel(endpoint), token }
     }
 
     async fn run(self, cookie: &str) {
@@ -347,7 +349,8 @@ impl Caller {
     }
 
     async fn log_in(&self) -> Result<Response<Bytes>> {
-        self.send(hyper::Request::post("/v1/login"), json!({ "token": self.token }).to_string()).await
+        let (nameless, _) = provider::issue_token(&name(self.at));
+        self.send(hyper::Request::post("/v1/login"), json!({ "token": nameless }).to_string()).await
     }
 
     async fn send(&self, request: Builder, body: String) -> Result<Response<Bytes>> {

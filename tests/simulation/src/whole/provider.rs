@@ -22,8 +22,16 @@ pub(super) fn key_set() -> String {
 
 /// Returns a token that is valid for a day, and the name of its user.
 pub(super) fn issue_token(subject: &str) -> (String, String) {
+    issue_token_with_name(subject, None)
+}
+
+/// Like [`issue_token`], with the person's `name` as a claim.
+pub(super) fn issue_token_with_name(subject: &str, name: Option<&str>) -> (String, String) {
     let exp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() + 86_400;
-    let claims = json!({ "iss": ISSUER, "aud": AUDIENCE, "sub": subject, "exp": exp });
+    let mut claims = json!({ "iss": ISSUER, "aud": AUDIENCE, "sub": subject, "exp": exp });
+    if let Some(name) = name {
+        claims["name"] = name.into();
+    }
     let signed = [json!({ "alg": "EdDSA" }), claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
     let signed = signed.join(".");
     let signature = BASE64_URL_SAFE_NO_PAD.encode(key().sign(signed.as_bytes()));
