@@ -29,7 +29,8 @@ const LOG_MAX: Duration = Duration::from_secs(10);
 const MARKS_AT_ONCE: usize = 256;
 /// Timeout of [`FetchQueue::drain`]. With the handover's own timeout, a shutdown takes less than a minute.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// How long a chain's sealed head goes on sending fetches. A head that stays sealed is cut off, and has a successor.
+/// How long a chain's primary keeps sending fetches while it is sealed, that is, while it waits for the next
+/// configuration. After this timeout, it is probably partitioned, and another replica is the primary.
 const SEALED_MAX: Duration = Duration::from_secs(5);
 
 /// The module's pending fetches (outgoing HTTP requests without a logged response) in this replica's applied state.
@@ -63,8 +64,8 @@ impl FetchQueue {
     pub(crate) async fn follow_role(self: Arc<Self>, running: Arc<RunningReplica>) {
         let (mut views, is_chain) = (running.strategy.view(), running.strategy.chain().is_some());
         loop {
-            // Each reconfiguration of a chain seals the head, which mostly stays the head. Ending its turn would fail
-            // the at-most-once fetches in flight, so wait for its role in the next configuration.
+            // During a chain's reconfiguration, the primary has the role `Candidate`, but usually stays the primary.
+            // Clearing `is_primary` would fail the at-most-once fetches in flight, so wait for the next role.
             if is_chain {
                 let _ = timeout(SEALED_MAX, views.wait_for(|view| view.role != ReplicaRole::Candidate)).await;
             }

@@ -241,7 +241,7 @@ fn swap_asks_about_exactly_the_timers_that_would_fail_or_lose_values() {
         }
         cluster.replicator(&["module", "activate", &further_field, "--save-dir", &saved]).await?.exits(0)?;
 
-        // An accepted loss hides no later one.
+        // After `--yes` has accepted the loss of one field, a swap that breaks the same timers must ask again.
         cluster.replicator(&["module", "activate", &other_field, "--save-dir", &saved, "--yes"]).await?.exits(0)?;
         let refused = cluster.replicator(&["module", "activate", &renamed, "--save-dir", &saved]).await?;
         refused.exits(1)?.complains_of(&["once: 1 waiting timer", "daily: 1 waiting timer", "--yes"])?;

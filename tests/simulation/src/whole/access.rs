@@ -184,7 +184,7 @@ fn settle(stage: &mut Stage) {
 struct Caller {
     at: usize,
     channel: Channel,
-    /// The bearer token of the calls as a user. It has a name, so both versions admit it.
+    /// The bearer token for [`Self::as_user`]. It has the claim `name`, which version 2 of the service demands.
     token: String,
 }
 

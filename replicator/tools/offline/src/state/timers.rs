@@ -1,5 +1,5 @@
-//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the timers that the new version
-//! can't read whole. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
+//! Finds the timers whose work a swap loses: the repeating timers that it ends, and the timers whose method or
+//! arguments the new version lacks. `statemachine/service/src/timers.rs` defines the timers' format in a snapshot.
 
 use std::collections::{BTreeMap, HashSet, btree_map};
 
@@ -13,8 +13,10 @@ use crate::OfflineError;
 /// The privileged user that may list a service's timers.
 pub const TIMERS_USER: &str = "operator:timers";
 
-/// After a swap, counts by method the timers whose calls the new module can't read whole. `machine` runs that
-/// module, and `kept` is its snapshot. A module with timers that was built with release 0.8 reports none.
+/// After a swap, counts by method the timers that the new module would reject, or run without some fields of their
+/// arguments. `machine` runs the new module, and `kept` is its snapshot.
+///
+/// A module with timers that was built with release 0.8 reports none.
 pub(crate) fn find_unknown_timers(kept: &ModuleState, machine: &mut Machine) -> Result<Vec<Loss>, OfflineError> {
     let info = kept.module.info();
     // A service without any timer method keeps the timers, but is never called for them.
