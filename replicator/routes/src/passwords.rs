@@ -1,4 +1,4 @@
-//! Hashes passwords with Argon2id (RFC 9106), and verifies them against such hashes or hashes imported from other sites.
+//! Hashes passwords with Argon2id (RFC 9106), and verifies them against its own hashes and those of other sites.
 //!
 //! | format | example |
 //! |---|---|
@@ -42,8 +42,8 @@ enum InvalidHash {
     CostlyPbkdf2,
 }
 
-/// Returns a new hash of `password`, with 19 MiB and two passes, which takes tens of milliseconds. If `stored` is given,
-/// returns it instead if `password` matches it, and otherwise None.
+/// Returns a new hash of `password`, with 19 MiB and two passes, which takes tens of milliseconds. If `stored` is
+/// given, returns it instead if `password` matches it, and otherwise None.
 ///
 /// # Errors
 /// If `stored` has an unknown format, is malformed, or would cost too much.
@@ -84,8 +84,8 @@ fn verify(password: &[u8], stored: &str) -> Result<bool, InvalidHash> {
     }
 }
 
-/// `stored` is a PHC string without its first `$`. It is split here because `argon2::PasswordHash` rejects salts above 48
-/// bytes, and its verifier takes a missing version for 19.
+/// `stored` is a PHC string without its first `$`. It is split here because `argon2::PasswordHash` rejects salts above
+/// 48 bytes, and its verifier takes a missing version for 19.
 fn verify_argon2(password: &[u8], stored: &str) -> Result<bool, InvalidHash> {
     const MALFORMED: InvalidHash = InvalidHash::Malformed("Argon2");
     let (algorithm, version, params, salt, digest) = match stored.split('$').collect::<Vec<_>>()[..] {
@@ -109,8 +109,8 @@ fn verify_argon2(password: &[u8], stored: &str) -> Result<bool, InvalidHash> {
     Ok(computed.ct_eq(&digest).into())
 }
 
-/// Only the first 72 bytes of `password` count, as on the site that made the hash. Rejecting a longer password would lock
-/// its owner out.
+/// Only the first 72 bytes of `password` count, as on the site that made the hash. Rejecting a longer password would
+/// lock its owner out.
 fn verify_bcrypt(password: &[u8], stored: &str) -> Result<bool, InvalidHash> {
     const MALFORMED: InvalidHash = InvalidHash::Malformed("bcrypt");
     // The crate also accepts `$2x$`, but doesn't reproduce the sign extension bug that this prefix stands for.
