@@ -9,6 +9,7 @@
 #[cfg(feature = "calendar")]
 mod calendar;
 mod declared;
+mod dropped;
 mod failures;
 mod operator;
 mod origin;

@@ -4,18 +4,23 @@
 //! with the row type of the current code. So a new version gets the values that it would have read itself, or an error.
 
 use base64ct::{Base64, Encoding as _};
-use service::sql::rusqlite::types::{Value as SqlValue, ValueRef};
+use service::sql::{
+    is_similar, json_text,
+    rusqlite::types::{Value as SqlValue, ValueRef},
+};
 
 use crate::{
     binding::{Arguments, add_functions},
+    decode::Decoder,
     js::{Result, Thrown, Value, safe_integer},
     rows::{RowReader, untyped},
     statement::{execute, no_row, parameter},
-    types::Type,
+    types::{Path, Type},
+    workflows::find_dropped_fields,
 };
 
 pub(crate) fn install(native: &Value) {
-    add_functions(native, &[(c"recordRows", record), (c"readRows", read)]);
+    add_functions(native, &[(c"recordRows", record), (c"readRows", read), (c"droppedColumns", list_dropped)]);
 }
 
 /// Implements `recordRows(statement, rowType, method)`: executes the statement like `all`, `one` or `first`, and returns
@@ -57,6 +62,46 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
         reader.read(|at| ValueRef::from(&values[at])).map_err(Thrown::type_error)
     };
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
+}
+
+/// Implements `droppedColumns(record, rowType)`: returns a name for each recorded value that the row type drops. That is
+/// a column without a field, unless the value is null, or a field within a column's JSON.
+fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
+    let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
+    let names = record[0].elements()?;
+    let names = names.iter().map(Value::to_text).collect::<Result<Vec<_>>>()?;
+    let reader = RowReader::new(Some(&kind), names.len(), || names.iter().map(AsRef::as_ref).collect());
+    let mut dropped = Vec::new();
+    for (at, name) in names.iter().enumerate() {
+        let column_kind = match (&reader, &*kind) {
+            (RowReader::Fields(_, columns), Type::Object(object)) => {
+                columns.iter().position(|column| *column == Some(at)).map(|field| &*object.fields[field].kind)
+            }
+            _ => Some(&*kind),
+        };
+        let may_drop_fields = |kind: &Type| {
+            matches!(kind.required(), Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Union(_))
+        };
+        if !column_kind.is_none_or(may_drop_fields) {
+            continue;
+        }
+        for row in &record[1..] {
+            let value = decode(&row.elements()?[at])?;
+            match column_kind {
+                Some(kind) => dropped.extend(find_dropped_in_column(ValueRef::from(&value), kind)?),
+                None => dropped.extend((value != SqlValue::Null).then(|| Value::from(&**name))),
+            }
+        }
+    }
+    Ok(Value::array(dropped))
+}
+
+/// Returns the names of the fields that `kind` drops from the JSON in `column`. Empty if `kind` reads no JSON from it.
+fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<Value>> {
+    let Some(json) = json_text(column) else { return Ok(Vec::new()) };
+    let json = String::from_utf8_lossy(&json);
+    let Ok(decoded) = Decoder::of_column(kind, Path::Root("row")).read_json(&json) else { return Ok(Vec::new()) };
+    find_dropped_fields(&json, kind, &decoded, is_similar)
 }
 
 /// Encodes an SQL value for the journal. Values that wouldn't survive a JSON round trip become `[tag, text]`.

@@ -368,7 +368,7 @@ impl ModuleComparison {
         let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
         let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
         let waiting = WaitingRuns::list(&mut old)?;
-        if was_nearly_all && waiting.all.count == 0 && written.first_difference(reached).is_none() {
+        if was_nearly_all && !waiting.has_runs && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
         let kept;

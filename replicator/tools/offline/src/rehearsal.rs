@@ -88,12 +88,14 @@ pub fn rehearse_app_config(
     let mut replay = Replay::begin(history, until, history.modules())?;
     replay.run_to(until, progress)?;
     let mut machine = replay.machine;
-    let losses = Losses { migrates: false, list: crate::check::find_lost_variables(&mut machine)? };
+    let mut losses = Losses { migrates: false, list: crate::check::find_lost_variables(&mut machine)? };
     let waiting = WaitingRuns::list(&mut machine)?;
-    let stranded = match waiting.all.count > 0 && machine.try_app_config(config).map_err(OfflineError::Query)? {
-        true => waiting.check(&mut machine)?,
-        false => StrandedRuns::default(),
-    };
+    let (stranded, dropped) =
+        match waiting.all.count > 0 && machine.try_app_config(config).map_err(OfflineError::Query)? {
+            true => waiting.check(&mut machine)?,
+            false => Default::default(),
+        };
+    losses.list.extend(dropped);
     Ok((losses, stranded))
 }
 
@@ -106,7 +108,8 @@ pub(crate) fn assess_takeover(
     kept: &ModuleState,
 ) -> Result<(Losses, StrandedRuns), OfflineError> {
     let mut risks = Vec::from_iter(waiting.find_risk(&machine));
-    let stranded = waiting.check(&mut machine)?;
+    let (stranded, dropped) = waiting.check(&mut machine)?;
+    risks.extend(dropped);
     risks.extend(crate::check::find_risks(kept, &mut machine)?);
     risks.extend(find_unknown_timers(kept, &mut machine)?);
     drop(machine); // Frees its memory for the comparison.

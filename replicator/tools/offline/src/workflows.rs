@@ -1,5 +1,5 @@
-//! Finds the suspended workflow runs that a new module can't resume. The module itself replays their journals, in
-//! privileged queries (`docs/reference/guest-abi.md`).
+//! Finds the suspended workflow runs that a new module can't resume, and the stored values of runs that its types drop.
+//! The module itself replays the journals, in privileged queries (`docs/reference/guest-abi.md`).
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,18 @@ pub struct StrandedRuns {
     /// [`Change::digest`] of each run in `changed_calls`, by run id.
     #[serde(skip)]
     digests: BTreeMap<String, String>,
+    /// The stored values that the module's types drop, by run id.
+    #[serde(skip)]
+    drops: BTreeMap<String, DroppedValues>,
+}
+
+/// The stored values of one run, waiting or done, that are lost when a module decodes them with its types.
+#[derive(Debug, Deserialize)]
+struct DroppedValues {
+    run: String,
+    workflow: String,
+    /// Number of values by a label that is the same in all versions, such as `the field phone of the arguments`.
+    counts: BTreeMap<String, u64>,
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -61,11 +73,16 @@ struct Batch {
     /// Absent from the response of a stored module that doesn't compare values.
     #[serde(default)]
     changes: Vec<Change>,
+    /// Absent from the response of a module that was built with release 0.8.
+    #[serde(default)]
+    drops: Vec<DroppedValues>,
 }
 
 /// The suspended workflow runs, listed before a module swap.
 pub(crate) struct WaitingRuns {
     pub(crate) all: StrandedRuns,
+    /// True if any run is stored, waiting or ended.
+    pub(crate) has_runs: bool,
     /// The findings under the old module, which include the changes that earlier swaps have made.
     before: StrandedRuns,
     /// The version of the SDK that has stored the runs.
@@ -79,10 +96,15 @@ fn sdk_of(machine: &Machine) -> Option<Vec<u32>> {
 
 impl WaitingRuns {
     pub(crate) fn list(machine: &mut Machine) -> Result<Self, OfflineError> {
-        let (all, nothing) = (StrandedRuns::all_waiting(machine)?, StrandedRuns::default());
+        let list = match has_workflows(&machine.stats().module_description) {
+            true => ask(machine, &json!({ "$runs": { "limit": EXAMPLES_MAX } }))?,
+            false => Value::Null,
+        };
+        let (all, nothing) = (StrandedRuns::all_waiting(&list), StrandedRuns::default());
+        let has_runs = list["total"].as_u64().is_some_and(|total| total > 0);
         // The new module may be the fix for an old module that can't replay its runs, so ignore that error.
-        let before = (all.count > 0).then(|| StrandedRuns::find(machine, &nothing).ok()).flatten().unwrap_or(nothing);
-        Ok(Self { all, before, sdk: sdk_of(machine) })
+        let before = has_runs.then(|| StrandedRuns::find(machine, &nothing).ok()).flatten().unwrap_or(nothing);
+        Ok(Self { all, has_runs, before, sdk: sdk_of(machine) })
     }
 
     /// After the swap, returns a risk if runs wait and the new module has an older SDK. That SDK can replay the runs'
@@ -94,30 +116,44 @@ impl WaitingRuns {
         is_older.then(|| Loss { what: what.to_owned(), kind: LossKind::Risk, count: 1, moved_to: None })
     }
 
-    /// After the swap, returns the runs that the new module on `machine` can't resume.
-    pub(crate) fn check(self, machine: &mut Machine) -> Result<StrandedRuns, OfflineError> {
-        if has_workflows(&machine.stats().module_description) {
-            StrandedRuns::find(machine, &self.before)
-        } else {
-            Ok(self.all)
+    /// After the swap, returns the runs that the new module on `machine` can't resume, and the stored values of runs
+    /// that it drops.
+    pub(crate) fn check(self, machine: &mut Machine) -> Result<(StrandedRuns, Vec<Loss>), OfflineError> {
+        if !has_workflows(&machine.stats().module_description) {
+            return Ok((self.all, Vec::new()));
         }
+        let found = StrandedRuns::find(machine, &self.before)?;
+        let losses = found.losses_since(&self.before);
+        Ok((found, losses))
     }
 }
 
 impl StrandedRuns {
-    /// Returns all suspended runs as stranded, which is the outcome of a swap to a module without workflows.
-    fn all_waiting(machine: &mut Machine) -> Result<Self, OfflineError> {
-        if !has_workflows(&machine.stats().module_description) {
-            return Ok(Self::default());
-        }
-        let list: Value = ask(machine, &json!({ "$runs": { "limit": EXAMPLES_MAX } }))?;
+    /// Returns all suspended runs as stranded, which is the outcome of a swap to a module without workflows. `list` is
+    /// the response to the query `$runs`.
+    fn all_waiting(list: &Value) -> Self {
         let count = list["waiting"].as_u64().unwrap_or(0) as usize;
         let runs = list["runs"].as_array().into_iter().flatten().take(count);
         let examples = runs.map(|run| {
             let workflow = run["workflow"].as_str().unwrap_or_default();
             format!("run {} of {workflow}: the module has no workflows", run["id"])
         });
-        Ok(Self { count, examples: examples.collect(), ..Self::default() })
+        Self { count, examples: examples.collect(), ..Self::default() }
+    }
+
+    /// Sums the dropped values by workflow and label. Leaves out the values that the old module had dropped `before`
+    /// the swap: the operator has accepted their loss, or the run has never read them.
+    fn losses_since(&self, before: &Self) -> Vec<Loss> {
+        let mut sums = BTreeMap::<String, u64>::new();
+        for DroppedValues { run, workflow, counts } in self.drops.values() {
+            for (label, count) in counts {
+                let known = before.drops.get(run).and_then(|old| old.counts.get(label)).copied().unwrap_or(0);
+                if *count > known {
+                    *sums.entry(format!("{workflow}: {label}")).or_default() += count - known;
+                }
+            }
+        }
+        sums.into_iter().map(|(what, count)| Loss { what, kind: LossKind::RunValues, count, moved_to: None }).collect()
     }
 
     fn add_change(&mut self, Change { run, workflow, calls, digest }: &Change) {
@@ -136,7 +172,7 @@ impl StrandedRuns {
         loop {
             let query =
                 |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
-            let Batch { last, faults, changes } = match replay(machine, &query(true)) {
+            let Batch { last, faults, changes, drops } = match replay(machine, &query(true)) {
                 // A trap, such as running out of fuel, aborts the whole query. Shrink the batch to isolate the
                 // responsible run.
                 Err(OfflineError::Runs(_)) if limit > 1 => {
@@ -145,13 +181,19 @@ impl StrandedRuns {
                 }
                 Err(OfflineError::Runs(why)) => {
                     let Batch { last, .. } = ask(machine, &query(false))?;
-                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, changes: Vec::new() }
+                    Batch {
+                        faults: vec![format!("run {}: {why}", json!(last))],
+                        last,
+                        changes: Vec::new(),
+                        drops: Vec::new(),
+                    }
                 }
                 batch => batch?,
             };
             stranded.count += faults.len();
             stranded.examples.extend(faults);
             stranded.examples.truncate(EXAMPLES_MAX);
+            stranded.drops.extend(drops.into_iter().map(|values| (values.run.clone(), values)));
             let is_new = |it: &&Change| it.digest.is_none() || before.digests.get(&it.run) != it.digest.as_ref();
             for change in changes.iter().filter(is_new) {
                 stranded.add_change(change);

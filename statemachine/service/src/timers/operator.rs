@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{IN_CODE, NEVER_US, TimerId, TimerMethods, Timers, arguments_of, is_step, method_of};
+use super::{
+    IN_CODE, NEVER_US, TimerId, TimerMethods, Timers, arguments_of, dropped::dropped_fields, is_step, method_of,
+};
 use crate::context::{One, json};
 
 /// The reserved user whose calls are routed to the timers instead of the service. No authentication method yields this
@@ -47,7 +49,11 @@ struct Listed<'a> {
 }
 
 impl Timers {
-    /// Handles a query of [`OPERATOR`]. `convert` encodes a call anew, as this version reads it.
+    /// Handles a query of [`OPERATOR`]: lists the timers, or counts the timers that don't [fit](fits) this version of
+    /// the service.
+    ///
+    /// `convert` decodes a timer's stored JSON call with this version's argument types, and encodes the result as JSON
+    /// again. It returns `None` if the call can't be decoded.
     pub(crate) fn query(
         &self,
         query: &[u8],
@@ -121,24 +127,15 @@ impl Timers {
     }
 }
 
-/// Returns true if this version can read `call`, and drops none of its arguments or their fields.
+/// Returns true if this version of the service can run a timer's stored JSON `call` without losing a value: `convert`
+/// can decode the call, and its result still has each argument and nested field that isn't null.
 fn fits(call: &str, convert: fn(&str) -> Option<String>) -> bool {
     // A call that is only a method's name stands for a call with no arguments.
     let spelled_out = || call.starts_with('"').then(|| convert(&format!("{{{call}:{{}}}}"))).flatten();
     let Some(converted) = convert(call).or_else(spelled_out) else { return false };
     let method = method_of(call);
-    converted == call || has_all_fields(&parse(call.as_bytes())[method], &parse(converted.as_bytes())[method])
-}
-
-/// Returns true if `new` has each field of `old`, at any depth.
-fn has_all_fields(old: &Value, new: &Value) -> bool {
-    match old {
-        Value::Object(fields) => {
-            fields.iter().all(|(name, old)| new.get(name).is_some_and(|new| has_all_fields(old, new)))
-        }
-        Value::Array(items) => items.iter().enumerate().all(|(index, old)| has_all_fields(old, &new[index])),
-        _ => true,
-    }
+    let arguments = |call: &str| parse(call.as_bytes()).get_mut(method).map(Value::take).unwrap_or_default();
+    converted == call || dropped_fields(&arguments(call), &arguments(&converted), |_, _| false).is_empty()
 }
 
 fn parse(request: &[u8]) -> Value {

@@ -152,3 +152,25 @@ fn origin_outlasts_a_failure_and_ends_with_its_timer() {
     let retried = timers.take(timers.next_due(1).unwrap(), 1).unwrap();
     assert_eq!((retried.origin, timers.origins.len()), (Some(origin), 0));
 }
+
+#[test]
+fn only_missing_fields_with_a_value_count_as_dropped() {
+    for (stored, converted, expected) in [
+        (r#"{"a":1,"b":2}"#, r#"{"b":2,"c":null,"a":1}"#, &[][..]),
+        (r#"{"a":null,"b":[{"c":null}]}"#, r#"{"b":[{}]}"#, &[]),
+        (r#"{"a":0,"b":false,"c":"","d":[],"e":{}}"#, "{}", &["a", "b", "c", "d", "e"]),
+        (r#"{"to":[{"phone":"1"},{},{"phone":"2"}]}"#, r#"{"to":[{"mobile":null},{},{}]}"#, &["phone", "phone"]),
+    ] {
+        let [old, new] = [stored, converted].map(|json| serde_json::from_str(json).unwrap());
+        assert_eq!(dropped::dropped_fields(&old, &new, |_, _| false), expected, "{stored} as {converted}");
+    }
+}
+
+#[test]
+fn timer_fits_a_version_that_drops_only_its_null_argument() {
+    let mut timers = Timers::default();
+    timers.set(1, r#"{"remind":{"note":null}}"#.to_owned());
+    timers.set(2, r#"{"remind":{"note":"call Ann"}}"#.to_owned());
+    let checked = timers.query(br#"{"$check_timers":{"skip":0}}"#, None, |_| Some(r#"{"remind":{}}"#.to_owned()));
+    assert_eq!(checked, r#"{"ok":{"unknown":{"remind":1},"next":null}}"#);
+}

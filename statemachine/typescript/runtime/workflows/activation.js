@@ -84,13 +84,15 @@ export class Activation {
    * @param {Run} run
    * @param {Journal} journal
    * @param {[string, number][]} [changes] Gets the past calls and the open waits that now have other values.
+   * @param {Execution["dropped"]} [dropped] Gets the values in the journal that this version's types drop.
    */
-  constructor(run, journal, changes) {
+  constructor(run, journal, changes, dropped) {
     forgetRows();
     const workflow = workflows.get(run.workflow);
     if (!workflow) throw new Error(`run ${JSON.stringify(run.id)}: the module has no workflow ${run.workflow}`);
     const execution = (this.execution = new Execution(run, workflow, createContext));
     execution.changes = changes;
+    execution.dropped = dropped;
     const lent = journal.length > 0 ? readLent(run.id) : [];
     if (lent.length > 0) execution.signalWaits = new Map();
     journal.forEach(({ stretch, bytes }) => {

@@ -32,7 +32,7 @@ export function runChild(execution, workflow, args, options = {}) {
     hadEffect: (/** @type {string} */ json) => json.startsWith('["done"'),
     end(json) {
       const [status, result] = JSON.parse(json);
-      if (status === "done") resolve(resultOf(workflow, result));
+      if (status === "done") resolve(resultOf(workflow, result, execution.dropped));
       else if (status === "refused") reject(new Refusal(t.json.parse(result)));
       else if (stopping.phase !== "stopping") reject(new Cancelled());
     },

@@ -91,12 +91,15 @@ function readRun(workflow, id) {
   return null;
 }
 
-/** Returns the result of `cx.findRun`. @type {(workflow: Declaration, run: RunState | null) => object | null} */
-function describeRun(workflow, run) {
+/**
+ * Returns the result of `cx.findRun`.
+ * @type {(workflow: Declaration, run: RunState | null, dropped?: Execution["dropped"]) => object | null}
+ */
+function describeRun(workflow, run, dropped) {
   if (!run) return null;
   const { status, result } = run;
   const state = { status, ...starterOf(run) };
-  if (status === "done") return { ...state, result: resultOf(workflow, result) };
+  if (status === "done") return { ...state, result: resultOf(workflow, result, dropped) };
   return status === "refused" ? { ...state, error: t.json.parse(`${result}`) } : state;
 }
 
@@ -112,7 +115,7 @@ function starterOf({ user }) {
  * @type {(execution: Execution, workflow: Declaration, id: string) => object | null} */
 function findFromRun(execution, workflow, id) {
   const run = execution.call("cx.findRun", hashOf([id, workflow]), () => readRun(workflow, id));
-  return describeRun(workflow, run);
+  return describeRun(workflow, run, execution.dropped);
 }
 
 /** Returns the `cx` of the calls that aren't steps of runs. @type {(plain: object) => object} */

@@ -126,6 +126,11 @@ export class Execution {
    * @type {[call: string, hash: number][] | undefined}
    */
   changes;
+  /**
+   * While a version is checked: the values in the journal that its types drop.
+   * @type {import("./dropped.js").DroppedValues | undefined}
+   */
+  dropped;
   /** The ids of the waits in the mode "alone" (signals.js). Some may have ended. @type {string[]} */
   aloneIds = [];
   /** If set, this gets all waits for signals by their ids, with their places. @type {Map<string, Wait> | undefined} */
@@ -265,6 +270,7 @@ export class Execution {
   #deliver({ after, value, peeks, isCancelled }) {
     if (after === START) {
       const { run, args } = this.workflow;
+      this.dropped?.checkJson("the arguments", args, String(value));
       const call = async () => Reflect.apply(run, undefined, [this.cx, args.parse(String(value), "arguments")]);
       this.stopping.begin(call, isCancelled === true);
     } else if (after === CANCEL) {

@@ -4,13 +4,16 @@ import { refuse } from "../errors.js";
 import { Declaration, signalTypes } from "../functions.js";
 import { asType, t } from "../types.js";
 import { Activation } from "./activation.js";
+import { CHILD, SINGLE } from "./batches.js";
+import { DroppedValues } from "./dropped.js";
 import { START } from "./execution.js";
-import { LARGE, NOTE, cancelChildren, cancelRun, readRows, store } from "./messages.js";
+import { LARGE, NEXT_RUN, NOTE, RESERVED, cancelChildren, cancelRun, readRows, store } from "./messages.js";
 import { native } from "./native.js";
-import { end, workflows } from "./runs.js";
+import { end, nameOf, resultOf, workflows } from "./runs.js";
 import { change, findRun, journalOf, phaseOf, select, selectRuns } from "./tables.js";
 
-/** @import { Stretch } from "./execution.js" */
+/** @import { Type } from "../types.js" */
+/** @import { Execution, Stretch } from "./execution.js" */
 /** @import { Run } from "./tables.js" */
 
 const OPERATOR = "operator:workflows";
@@ -71,41 +74,88 @@ function listLargeRuns({ limit }) {
   return select(`${large} where name = ? order by percent desc limit ?`, LARGE, limit);
 }
 
-/** Throws if a run's pending signals or arguments don't fit their declarations. @type {(run: Run) => void} */
-function checkPending({ id, workflow, waits }) {
+/**
+ * Checks the stored values that a run hasn't read yet: the arguments of its first step and of its successors, signals,
+ * and results of children. Throws if one of the run's own doesn't fit its type.
+ * @type {(execution: Execution, dropped: DroppedValues) => void}
+ */
+function checkPending(execution, dropped) {
+  const { id, workflow, waits } = execution.run;
+  /** @type {(subject: string, type: Type | undefined, json: string) => void} */
+  const check = (subject, type, json) => {
+    type?.parse(json, `run ${JSON.stringify(id)} of ${workflow}: ${subject}`);
+    dropped.checkJson(subject, type, json);
+  };
   const args = waits[START]?.args;
-  if (args) workflows.get(workflow)?.args.parse(args, `run ${JSON.stringify(id)} of ${workflow}: the arguments`);
+  if (args) check("the arguments", execution.workflow.args, args);
   /** @type {{name: string, value: string}[]} */
-  const messages = select("select name, value from rsm_messages where run = ?", id);
+  const messages = select("select name, value from rsm_messages where run = ? order by number", id);
   for (const { name, value } of messages) {
-    signalTypes.get(name)?.parse(value, `run ${JSON.stringify(id)} of ${workflow}: the pending signal ${name}`);
+    if (name === NEXT_RUN) {
+      const next = JSON.parse(value).run;
+      const subject = `the arguments of a pending start of ${next.workflow}`;
+      dropped.checkJson(subject, workflows.get(next.workflow)?.args, next.args);
+    } else if (name.startsWith(CHILD) || name.startsWith(SINGLE)) {
+      const wait = name.startsWith(CHILD) ? execution.findReceiver(name) : name.slice(SINGLE.length);
+      const child = workflows.get(execution.waits.get(wait ?? "")?.child ?? "");
+      const [status, result] = child ? JSON.parse(value) : [];
+      if (child && status === "done") checkResult(execution, child, result, dropped);
+    } else if (name[0] !== "$" && name[0] !== "#") {
+      const signal = name.replace(RESERVED, "");
+      check(`the pending signal ${signal}`, signalTypes.get(signal), value);
+    }
   }
+}
+
+/** @type {(execution: Execution, child: Declaration, json: string | null, dropped: DroppedValues) => void} */
+function checkResult(execution, child, json, dropped) {
+  try {
+    resultOf(child, json, dropped);
+  } catch (error) {
+    throw execution.fail(`the pending result of ${nameOf(child)} doesn't fit: ${Object(error).message}`);
+  }
+}
+
+/**
+ * Replays a waiting run. Returns its past calls and open waits that now have other values, if there are any.
+ * @type {(run: Run, dropped: DroppedValues) => object[]}
+ */
+function checkWaiting(run, dropped) {
+  /** @type {[string, number][]} */
+  const changed = [];
+  checkPending(new Activation(run, journalOf(run.id), changed, dropped).execution, dropped);
+  if (changed.length === 0) return [];
+  const calls = some([...new Set(changed.map(([call]) => call))], CHANGES_MAX, 200);
+  const digest = native.hash(0, changed.map(([, hash]) => hash).join()).toString(36);
+  return [{ run: run.id, workflow: run.workflow, calls, digest }];
+}
+
+/** Checks the result that `cx.findRun` gives for a run that is done. @type {(run: Run, dropped: DroppedValues) => void} */
+function checkDone({ workflow, result }, dropped) {
+  // No call can ask for the result of a workflow that the module no longer has.
+  const returns = workflows.get(workflow)?.returns;
+  if (returns) dropped.checkJson("the result", returns, String(result));
 }
 
 /** @type {(args: {after: string, limit: number, replays: boolean}) => object} */
 function checkRuns({ after, limit, replays }) {
-  const [runs, faults] = [
-    selectRuns("id > ? and status = 'waiting' order by id limit ?", after, limit),
-    /** @type {string[]} */ ([]),
-  ];
-  const changes = [];
+  const hasValues = "(status = 'waiting' or status = 'done' and result is not null)";
+  const runs = selectRuns(`id > ? and ${hasValues} order by id limit ?`, after, limit);
+  /** @type {{faults: string[], changes: object[], drops: object[]}} */
+  const { faults, changes, drops } = { faults: [], changes: [], drops: [] };
   for (const run of replays ? runs : []) {
+    const dropped = new DroppedValues();
     try {
-      /** @type {[string, number][]} */
-      const changed = [];
-      new Activation(run, journalOf(run.id), changed);
-      checkPending(run);
-      if (changed.length > 0) {
-        const calls = some([...new Set(changed.map(([call]) => call))], CHANGES_MAX, 200);
-        const digest = native.hash(0, changed.map(([, hash]) => hash).join()).toString(36);
-        changes.push({ run: run.id, workflow: run.workflow, calls, digest });
-      }
+      if (run.status === "done") checkDone(run, dropped);
+      else changes.push(...checkWaiting(run, dropped));
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    native.collect();
+    if (dropped.counts.size > 0)
+      drops.push({ run: run.id, workflow: run.workflow, counts: Object.fromEntries(dropped.counts) });
+    if (run.status === "waiting") native.collect();
   }
-  return { last: runs.at(-1)?.id ?? null, faults, changes };
+  return { last: runs.at(-1)?.id ?? null, faults, changes, drops };
 }
 
 /** @type {(args: {id: string}) => boolean} */
@@ -120,7 +170,7 @@ function endRun({ id }) {
 }
 
 /**
- * @type {(role: string, args: Record<string, import("../types.js").Type>, run: (args: never) => unknown) =>
+ * @type {(role: string, args: Record<string, Type>, run: (args: never) => unknown) =>
  *   Declaration}
  */
 function forOperators(role, args, run) {

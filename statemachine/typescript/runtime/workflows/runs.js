@@ -10,6 +10,7 @@ import { askForSuccessor, decideSuccessor, noteBeginning, useStart } from "./suc
 import { change, findRun, hasStopped, select } from "./tables.js";
 
 /** @import { Declaration } from "../functions.js" */
+/** @import { DroppedValues } from "./dropped.js" */
 /** @import { Run } from "./tables.js" */
 /** @typedef {{id?: string, again?: boolean}} StartOptions */
 /** @typedef {{workflow: string, user: string | null, args: string, again?: boolean}} NewRun */
@@ -30,9 +31,14 @@ export function nameOf(workflow) {
   throw new TypeError("the workflow must be among the `workflows` of service()");
 }
 
-/** @type {(workflow: Declaration, json: string | null) => unknown} */
-export const resultOf = (workflow, json) =>
-  workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
+/**
+ * Decodes the stored result of a run. While a version is checked, `dropped` gets the values that are lost in that.
+ * @type {(workflow: Declaration, json: string | null, dropped?: DroppedValues) => unknown}
+ */
+export function resultOf(workflow, json, dropped) {
+  dropped?.checkJson(`a result of ${nameOf(workflow)}`, workflow.returns, json ?? "null");
+  return workflow.returns === t.void ? undefined : workflow.returns.parse(json ?? "null", "result");
+}
 
 /**
  * Throws at an unknown option or argument of `call`, which starts a run.

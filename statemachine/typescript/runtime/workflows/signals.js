@@ -50,7 +50,11 @@ function beginWait(execution, mode, { name, type }, timeoutMs) {
     // A new version may turn a `cx.waitFor` into a `cx.peek` while its runs wait.
     formerLabel: mode === "peek" ? `cx.waitFor ${name}` : undefined,
     message: name,
-    end: (json) => resolve(json === undefined ? undefined : type.parse(json, name)),
+    end(json) {
+      if (json === undefined) return resolve(undefined);
+      execution.dropped?.checkJson(`the signal ${name}`, type, json);
+      resolve(type.parse(json, name));
+    },
     take() {
       if (!hasMessage(run.id, name)) return { value: undefined };
       // A signal has come in time, but this call has reached its limit on messages.

@@ -52,6 +52,7 @@ function callStatement(execution, label, hash, perform) {
 /** @type {(execution: Execution, record: unknown[][], type: Type) => unknown[]} */
 function readRows(execution, record, type) {
   try {
+    execution.dropped?.checkRows(record, type);
     return native.readRows(record, type);
   } catch (error) {
     throw execution.fail(`the rows that the run has read don't fit: ${Object(error).message}`);

@@ -195,6 +195,86 @@ fn version_argument_changes_the_past_and_a_dropped_timeout_is_named_and_ends_no_
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
+    scenario(async |s| {
+        let app = Folder::new(s, "stored").await?;
+        let code = include_str!("stored_values.ts");
+        let version = async |name: &str, changes: &[(&str, &str)]| {
+            build(&app, name, &changes.iter().fold(code.to_owned(), |code, (old, new)| code.replace(old, new))).await
+        };
+        let cluster = s.cluster(1, Path::new(&version("first", &[]).await?)).await?;
+        let saved = s.dir().join("saved").display().to_string();
+        let activate =
+            async |flags: &str| command(&cluster, &format!("module activate --save-dir {saved} {flags}")).await;
+        let losses = async |module: &str| {
+            let checked = json_of(&cluster, &format!("module activate --dry-run {module}")).await?;
+            let losses = checked["losses"].as_array().into_iter().flatten();
+            anyhow::Ok(Vec::from_iter(
+                losses.map(|loss| format!("{} ({})", loss["what"].as_str().unwrap_or_default(), loss["count"])),
+            ))
+        };
+        let renamed = version("renamed", &[("phone: t.", "mobile: t.")]).await?;
+
+        // A result counts even if no run waits.
+        command(&cluster, "call finish").await?.exits(0)?;
+        wait_for_status(&cluster, "done", "done").await?;
+        let found = losses(&renamed).await?;
+        ensure!(found == ["lookUp: the field phone of the result (1)"], "{found:#?}");
+
+        command(&cluster, "call begin").await?.exits(0)?;
+        wait_until("the runs have stored all values", async || {
+            let timers = json_of(&cluster, "timers").await?;
+            ensure!(
+                timers["timers"].as_array().is_some_and(|timers| {
+                    timers.iter().filter(|timer| timer["failures"].as_u64() > Some(0)).count() == 2
+                }),
+                "{timers}"
+            );
+            let run = json_of(&cluster, "workflows --show reader").await?;
+            ensure!(run["waits"][0] == "cx.waitFor go", "{run}");
+            Ok(())
+        })
+        .await?;
+        let found = losses(&renamed).await?;
+        let expected = [
+            "lookUp: the field phone of the result (3)",
+            "reader: the field Phone of a row that was read (1)",
+            "reader: the field phone of a result of lookUp (2)",
+            "reader: the field phone of the arguments (1)",
+            "reader: the field phone of the arguments of a pending start of reader (1)",
+            "reader: the field phone of the pending signal later (1)",
+            "reader: the field phone of the signal now (1)",
+            "stuckAtChild: the field phone of a result of lookUp (1)",
+            "stuckAtStart: the field phone of the arguments (1)",
+        ];
+        ensure!(found == expected, "{found:#?}");
+        activate(&renamed)
+            .await?
+            .exits(1)?
+            .complains_of(&["reader: the field phone of the arguments: 1 value", "--yes"])?;
+
+        let harmless = [
+            (
+                "note: t.string.nullable(), phone: t.string.optional()",
+                "phone: t.string.optional(), fax: t.int.optional()",
+            ),
+            ("unset: t.int.optional(), ", ""),
+            ("empty: t.int.nullable(), ", ""),
+        ];
+        activate(&version("harmless", &harmless).await?).await?.exits(0)?;
+
+        // An accepted loss is no reason to ask again, and hides no further loss.
+        activate(&format!("--yes {renamed}")).await?.exits(0)?;
+        let further = [("phone: t.", "cell: t."), ("room: t.int", ""), (r#"signal("later""#, r#"signal("soon""#)];
+        let found = losses(&version("further", &further).await?).await?;
+        let expected = ["reader: the field room of a row that was read (1)", "reader: the pending signal later (1)"];
+        ensure!(found == expected, "{found:#?}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn cancelled_mailing_sends_no_queued_request() {
     const SLOTS: usize = 16;
     scenario(async |s| {

@@ -44,6 +44,9 @@ pub enum LossKind {
     /// Timers that stay, but fail in the new version, or run without some of their values. [`Loss::what`] holds the
     /// method.
     UnknownTimers,
+    /// Stored values of workflow runs that the new version's types drop. [`Loss::what`] holds the workflow, and where
+    /// the values are.
+    RunValues,
     /// A top-level variable of a TypeScript service that calls have changed.
     Variable,
 }
@@ -63,6 +66,7 @@ impl LossKind {
             Self::Risk => "risk",
             Self::Timers => "timers",
             Self::UnknownTimers => "unknown_timers",
+            Self::RunValues => "run_values",
             Self::Variable => "variable",
         }
     }
@@ -95,6 +99,10 @@ impl fmt::Display for Loss {
             LossKind::UnknownTimers => [
                 "waiting timer, whose method is missing or takes other arguments",
                 "waiting timers, whose method is missing or takes other arguments",
+            ],
+            LossKind::RunValues => [
+                "value in a workflow's run, which the new version doesn't read",
+                "values in a workflow's runs, which the new version doesn't read",
             ],
             LossKind::Variable => return write!(f, "{}: the changes to this variable, which no swap keeps", self.what),
             LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),

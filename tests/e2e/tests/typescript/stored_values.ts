@@ -1,0 +1,50 @@
+// Stores a `Contact` wherever a run can keep a typed value. workflows.rs derives further versions from this text.
+
+import { request, service, sql, t } from "replicator";
+import { signal, workflow } from "replicator/workflows";
+
+const Contact = t.object({ unset: t.int.optional(), note: t.string.nullable(), phone: t.string.optional() });
+const contact = { note: null, phone: "110" };
+const now = signal("now", Contact);
+const later = signal("later", Contact);
+const go = signal("go", t.boolean);
+
+const lookUp = workflow({}, Contact, async () => contact);
+
+const reader = workflow({ to: t.list(Contact) }, async (cx) => {
+  // The column's JSON spells `phone` in another way, and has a field that no version reads.
+  const row = { empty: t.int.nullable(), contact: Contact, room: t.int };
+  sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room`.one(row);
+  await cx.waitFor(now);
+  await cx.run(lookUp, {});
+  cx.findRun(lookUp, "done");
+  await cx.waitFor(go);
+});
+
+/** Its first step fails, so its arguments stay outside of the journal. */
+const stuckAtStart = workflow(Contact.fields, async () => {
+  throw new Error("stuck");
+});
+
+/** Its second step fails, so the child's result stays queued. */
+const stuckAtChild = workflow({}, async (cx) => {
+  await cx.run(lookUp, {});
+  throw new Error("stuck");
+});
+
+const finish = request({}, (cx) => void cx.start(lookUp, {}, { id: "done" }));
+
+const begin = request({}, (cx) => {
+  cx.start(reader, { to: [contact] }, { id: "reader" });
+  cx.signal("reader", now, contact);
+  cx.start(reader, { to: [contact] }, { id: "reader", again: true });
+  cx.signal("reader", later, contact);
+  cx.start(stuckAtStart, contact);
+  cx.start(stuckAtChild, {});
+});
+
+export default service({
+  app: "stored",
+  methods: { finish, begin },
+  workflows: { lookUp, reader, stuckAtStart, stuckAtChild },
+});
