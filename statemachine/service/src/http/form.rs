@@ -87,7 +87,7 @@ pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
         let disposition = header("content-disposition").unwrap_or_default();
         parts.push(Part {
             name: parameter(disposition, "name").ok_or_else(|| broken("a part has no name"))?,
-            file_name: parameter(disposition, "filename"),
+            file_name: file_name(disposition),
             media_type: header("content-type").map(str::to_owned),
             content: end.min(headers_end + 4)..end,
         });
@@ -96,7 +96,45 @@ pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
     Ok(parts)
 }
 
+/// Returns the file name in a `Content-Disposition`. `filename*` takes precedence over `filename` (RFC 6266, section
+/// 4.3). If it can't be decoded and there is no `filename`, it is returned as it is, so that the part stays a file.
+fn file_name(disposition: &str) -> Option<String> {
+    let extended = parameter(disposition, "filename*");
+    extended.as_deref().and_then(decode_extended).or_else(|| parameter(disposition, "filename")).or(extended)
+}
+
+/// Decodes a parameter of the form `CHARSET'LANGUAGE'TEXT`, such as `utf-8''M%C3%BCller.pdf` (RFC 8187).
+fn decode_extended(value: &str) -> Option<String> {
+    let (charset, rest) = value.split_once('\'')?;
+    let bytes = percent_decode(rest.split_once('\'')?.1.as_bytes());
+    match &*charset.to_ascii_lowercase() {
+        "utf-8" => String::from_utf8(bytes.collect()).ok(),
+        "iso-8859-1" => Some(bytes.map(char::from).collect()),
+        _ => None,
+    }
+}
+
 /// Returns the position of the first `needle` in `bytes[from..]`.
 fn find(bytes: &[u8], from: usize, needle: &[u8]) -> Option<usize> {
     Some(from + memmem::find(bytes.get(from..)?, needle)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extended_file_name_takes_precedence() {
+        for (parameters, expected) in [
+            ("filename=\"=?utf-8?B?TcO8bGxlci5wZGY=?=\"; filename*=utf-8''M%C3%BCller.pdf", "Müller.pdf"),
+            ("FILENAME*=UTF-8'de'a+%E2%82%AC; filename=a", "a+€"),
+            ("filename*=iso-8859-1''M%FCller", "Müller"),
+            ("filename*=utf-8''%FF; filename=a", "a"),
+            ("filename*=a", "a"),
+        ] {
+            let body = format!("--b\r\ncontent-disposition: form-data; name=f; {parameters}\r\n\r\n\r\n--b--");
+            let parts = parts("multipart/form-data; boundary=b", body.as_bytes()).unwrap();
+            assert_eq!(parts[0].file_name.as_deref(), Some(expected), "{parameters}");
+        }
+    }
 }
