@@ -6,6 +6,7 @@ use std::{
     convert::Infallible,
     fmt::Display,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
@@ -86,7 +87,7 @@ fn admit<B>(
         Caller::Known(subject) if level.lets_in(subject.role) => {
             let user = user.or_else(|| User::of_certificate(&subject.cluster, &subject.name).ok());
             let is_operator = AccessLevel::Operators.lets_in(subject.role);
-            return Ok(AdmittedCaller { user, is_operator, is_anonymous: false });
+            return Ok(AdmittedCaller { user, is_operator, ..AdmittedCaller::default() });
         }
         Caller::Known(subject) => return Err(denied_error(subject, method, level)),
         Caller::Unknown(why) => why.as_str(),
@@ -96,7 +97,7 @@ fn admit<B>(
         // Only the peer address serves this level. Without TLS, that address is on loopback or in a private network.
         Caller::Anybody if level == AccessLevel::Nodes => return Ok(AdmittedCaller::default()),
         Caller::Anybody if users.has_operator_secret(request.headers()) => {
-            return Ok(AdmittedCaller { user, is_operator: true, is_anonymous: false });
+            return Ok(AdmittedCaller { user, is_operator: true, ..AdmittedCaller::default() });
         }
         Caller::Anybody if !level.lets_users_in() => match request.headers().contains_key(OperatorSecret::HEADER) {
             true => WRONG_SECRET,
@@ -108,11 +109,11 @@ fn admit<B>(
         Caller::Anybody if users.admits_public() => NOT_ANONYMOUS,
         Caller::Anybody => NOT_PUBLIC,
     };
-    match level {
+    let delay = match level {
         // The caller is anonymous. API requests such as logins are rate-limited, but files and health checks aren't.
-        AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => {}
+        AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => Duration::ZERO,
         AccessLevel::Everybody => users.limit(origin, request.headers())?,
-        AccessLevel::Public if users.is_signed_webhook(request) => {}
+        AccessLevel::Public if users.is_signed_webhook(request) => Duration::ZERO,
         AccessLevel::Public if users.admits_public() && !has_unknown_token => users.limit(origin, request.headers())?,
         _ if method == "/v1/webhook" => {
             let wrong = users.wrong_signatures(Some(origin), request.headers());
@@ -121,8 +122,8 @@ fn admit<B>(
             return Err(Status::unauthenticated(why));
         }
         _ => return Err(Status::unauthenticated(why)),
-    }
-    Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false })
+    };
+    Ok(AdmittedCaller { user, is_anonymous: true, is_operator: false, delay })
 }
 
 /// Returns true if `request` calls one of [`STREAMING_METHODS`].
@@ -264,8 +265,11 @@ impl<S: HttpService> AccessControlled<S> {
             let is_stream = is_stream(&request);
             request = request.map(|body| Body::new(WholeMessages::new(body, memory, is_stream)));
         }
+        let turn = request.extensions().get().map(AdmittedCaller::wait_for_turn).expect("the call was admitted");
+        // A tonic service does nothing until its future is polled.
         let (users, answered) = (self.users.clone(), self.service.call(request));
         contain_panics(async move {
+            turn.await;
             let response = answered.await?;
             Ok(call.attach_to(response, &users))
         })
@@ -517,6 +521,21 @@ mod tests {
         assert!(call("/grpc.health.v1.Health/Check", None).is_ok());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn anonymous_call_beyond_the_burst_waits() {
+        let access = AccessConfig { public: true, public_calls_per_sec: 1, ..AccessConfig::default() };
+        let mut service = AccessControlled::new(Silent, &Users::new(&access, false));
+        let mut calls = [(); 12].map(|()| {
+            let mut request = request(QUERY);
+            request.extensions_mut().insert(ConnectionOrigin::new(Caller::Anybody, "192.0.2.1:5".parse().ok(), None));
+            service.call(request)
+        });
+        let [first, .., last] = &mut calls;
+        assert!(first.now_or_never().is_some());
+        assert!(last.now_or_never().is_none());
+        assert_eq!(code(&last.await.expect("it can't fail")), None);
+    }
+
     #[test]
     fn anonymous_callers_can_use_only_the_application() {
         let access = AccessConfig { public: true, public_calls_per_sec: 2, ..AccessConfig::default() };
@@ -532,7 +551,8 @@ mod tests {
         let code = |path, is_plain_http| call(path, is_plain_http, stranger()).map_err(|refused| refused.code());
         assert_eq!(code("/replicator.v1.ReplicatorService/ExecuteStream", false), Err(Code::Unauthenticated));
         assert_eq!(code("/replicator.v1.AdminService/Status", false), Err(Code::Unauthenticated));
-        for _ in 0..4 {
+        // A burst of 4 calls, and 20 that wait.
+        for _ in 0..24 {
             assert_eq!(code("/v1/call/buy", true), Ok(None));
         }
         assert_eq!(code("/v1/query/lots", true), Err(Code::ResourceExhausted));

@@ -42,7 +42,7 @@ pub(super) struct ClientApi {
 
 /// A call's deadline and its caller's identity.
 pub(super) struct CallContext {
-    deadline: Instant,
+    pub(super) deadline: Instant,
     user: Option<User>,
     audience: Audience,
     caller: CallerId,

@@ -29,7 +29,7 @@ use super::{
     counted_body::CountedBody,
     frequent_calls::{FrequentCalls, FrequentMethod, ResponseBody},
     grpc_timeout,
-    http::{HttpError, RequestBody},
+    http::{HttpError, RequestBody, complete_headers},
     memory::{self, CallMemory},
     plain_http::{PlainHttpService, needs_no_router},
     stream::STREAM_WINDOW_BYTES,
@@ -76,7 +76,7 @@ impl Dispatcher {
             Err(refused) => {
                 let refusal = match memory::is_grpc(request.headers()) {
                     true => refused.into_http(),
-                    false => Response::<Body>::from(HttpError::from(refused)).map(ResponseBody::General),
+                    false => complete_headers(HttpError::from(refused).into()).map(ResponseBody::General),
                 };
                 (std::future::ready(refusal).boxed(), CallMemory::default())
             }

@@ -120,7 +120,7 @@ fn client_services(
     let members = client_addresses(node);
     let origins = Origins::new(node.config(), members.clone());
     let pages = Pages::new(node.clone(), members);
-    let http = HttpApi::new(node.clone(), application.clone(), pages, users.clone());
+    let http = HttpApi::new(node.clone(), application.clone(), pages, users.clone(), origins.clone());
     // Responses need no size limit here, because the cluster's limit `output_bytes` applies to them.
     let api =
         ClientApi { node: node.clone(), application, users: users.clone(), anonymous: AnonymousSessions::default() };

@@ -8,14 +8,17 @@ use std::{ops::ControlFlow, sync::Arc};
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderValue, Method, Request, Response, header::HOST},
+    codegen::http::{Method, Request, Response},
 };
 
 use super::{
     access::PlainHttp,
     admission::AdmittedCall,
     browsers::admit_page,
-    http::{HEARTBEATS, HttpApi, HttpError, RequestBody, explain, is_opened_by_person, read_small_body, without_body},
+    http::{
+        HEARTBEATS, HttpApi, HttpError, RequestBody, complete_headers, explain, is_opened_by_person, read_small_body,
+        without_body,
+    },
     memory::is_grpc,
     origins::Origins,
     users::Users,
@@ -51,10 +54,6 @@ impl PlainHttpService {
             return Status::unimplemented("this node has no such service").into_http();
         }
         request.extensions_mut().insert(PlainHttp);
-        // HTTP/2 requests have the host in `:authority`.
-        if let Some(Ok(host)) = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str())) {
-            request.headers_mut().entry(HOST).or_insert(host);
-        }
         // If the client wants heartbeats, don't wait for the request body: they must start before it is complete.
         let takes_heartbeats = request.headers().contains_key(HEARTBEATS);
         let is_for_person =
@@ -67,7 +66,7 @@ impl PlainHttpService {
         };
         // Over HTTP/2, a rejection's body would be a protocol error.
         let response = if is_head { without_body(response) } else { response };
-        if is_for_person { Box::pin(explain(response)).await } else { response }
+        complete_headers(if is_for_person { Box::pin(explain(response)).await } else { response })
     }
 
     async fn admit_and_answer(&self, mut request: Request<RequestBody>, is_for_person: bool) -> Response<Body> {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
-use replicator_routes::wire::is_reserved;
+use statemachine_wire::http::is_reserved;
 use tonic::{
     body::Body,
     codegen::{
@@ -18,8 +18,9 @@ use tonic::{
                 ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
                 ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
                 ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, CACHE_CONTROL, CONTENT_TYPE, COOKIE,
-                HeaderName, HeaderValue, ORIGIN, SET_COOKIE, VARY,
+                HOST, HeaderName, HeaderValue, ORIGIN, SET_COOKIE,
             },
+            uri::Authority,
         },
     },
     server::NamedService,
@@ -122,12 +123,20 @@ pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow
     if !has_origin && request.extensions().get::<PlainHttp>().is_none() {
         return ControlFlow::Continue(None);
     }
+    if !has_valid_host(request.headers()) {
+        let why = "the request has several headers Host, or an invalid one\n";
+        return ControlFlow::Break(answer(StatusCode::BAD_REQUEST, why.to_owned()));
+    }
+    // HTTP/2's `:authority` and the host of an absolute URL take precedence over `Host` (RFC 9112, section 3.2.2).
+    if let Some(Ok(host)) = request.uri().authority().map(|authority| HeaderValue::from_str(authority.as_str())) {
+        request.headers_mut().insert(HOST, host);
+    }
     // Skip the `Host` check for webhooks, which may have any `Host` behind a proxy. This is safe: pages send `Origin`
     // with every request but a GET, and any page can trigger a cross-site GET anyway.
     if !has_origin && webhook_method(request).is_some() {
         return ControlFlow::Continue(None);
     }
-    let kind = match origins.check(request.uri(), request.headers()) {
+    let kind = match origins.check(request.headers()) {
         Ok(Some(kind)) => kind,
         Ok(None) => return ControlFlow::Continue(None),
         Err(refusal) => return ControlFlow::Break(refusal_response(refusal)),
@@ -148,6 +157,14 @@ pub fn admit_page<B>(origins: &Origins, request: &mut Request<B>) -> ControlFlow
     ControlFlow::Continue(Some(page))
 }
 
+/// Returns false if a request has several `Host` headers, of which a proxy may have read another, or one that isn't
+/// `HOST` or `HOST:PORT` (RFC 9112, section 3.2).
+fn has_valid_host(headers: &HeaderMap) -> bool {
+    let is_valid = |host: &[u8]| host.is_empty() || !host.contains(&b'@') && Authority::try_from(host).is_ok();
+    let mut hosts = headers.get_all(HOST).iter();
+    hosts.next().is_none_or(|host| is_valid(host.as_bytes())) && hosts.next().is_none()
+}
+
 /// A permitted page that has sent a request.
 pub struct AdmittedPage {
     origin: HeaderValue,
@@ -160,6 +177,7 @@ impl AdmittedPage {
         let chosen = response.extensions().get::<ChosenByApplication>().map(|_| response.headers().keys());
         let chosen = chosen.map(|names| names.map(HeaderName::as_str).collect::<Vec<_>>().join(", "));
         let exposed = chosen.and_then(|names| HeaderValue::try_from(names).ok()).unwrap_or(EXPOSED);
+        let is_not_modified = response.status() == StatusCode::NOT_MODIFIED;
         let headers = response.headers_mut();
         match self.kind {
             PermittedPage::Own => {
@@ -168,8 +186,10 @@ impl AdmittedPage {
             PermittedPage::Foreign => drop(headers.remove(SET_COOKIE)),
         }
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin);
-        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
-        headers.append(VARY, HeaderValue::from_static("origin"));
+        // A 304 has few headers, and its list would replace the complete list of the cached response.
+        if !is_not_modified {
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
+        }
         response
     }
 }
@@ -218,4 +238,40 @@ fn answer(status: StatusCode, text: String) -> Response<Body> {
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the `Host` of an admitted request, or the status of its rejection.
+    fn host_of(url: &str, hosts: &[&str]) -> Result<HeaderValue, u16> {
+        let request = hosts.iter().fold(Request::get(url), |request, host| request.header(HOST, *host));
+        let mut request = request.extension(PlainHttp).body(()).unwrap();
+        match admit_page(&Origins::of(&[]), &mut request) {
+            ControlFlow::Continue(_) => Ok(request.headers()[HOST].clone()),
+            ControlFlow::Break(response) => Err(response.status().as_u16()),
+        }
+    }
+
+    #[test]
+    fn request_has_one_valid_host() {
+        for url in ["/lots", "/v1/webhook/paid", "http://n1/lots"] {
+            assert_eq!(host_of(url, &["n1"]).unwrap(), "n1");
+            for hosts in [&["n1", "n1"][..], &["n1", "n2"], &["n1, n2"], &["ann@n1"], &["n1/path"]] {
+                assert_eq!(host_of(url, hosts), Err(400), "{url} {hosts:?}");
+            }
+        }
+        assert_eq!(host_of("http://n1/lots", &["n2"]).unwrap(), "n1");
+    }
+
+    #[test]
+    fn not_modified_leaves_the_exposed_headers_of_the_cached_response() {
+        for (status, expected) in [(StatusCode::OK, true), (StatusCode::NOT_MODIFIED, false)] {
+            let page = AdmittedPage { origin: HeaderValue::from_static("http://n1"), kind: PermittedPage::Own };
+            let response = page.allow_reading(answer(status, String::new()));
+            assert_eq!(response.headers()[ACCESS_CONTROL_ALLOW_ORIGIN], "http://n1");
+            assert_eq!(response.headers().contains_key(ACCESS_CONTROL_EXPOSE_HEADERS), expected);
+        }
+    }
 }

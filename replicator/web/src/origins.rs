@@ -8,10 +8,12 @@ use std::{net::IpAddr, sync::Arc};
 
 use replicator_node::config::NodeConfig;
 use tonic::codegen::http::{
-    HeaderMap, Uri,
+    HeaderMap,
     header::{HOST, ORIGIN},
     uri::Authority,
 };
+
+use crate::site::{Site, is_loopback};
 
 /// Suffixes of host names that nobody can register in the public DNS: reserved ones, and those that Kubernetes (`.svc`,
 /// `.cluster.local`), routers and companies use inside their networks. Names without a dot can't be registered either.
@@ -46,6 +48,10 @@ pub struct Origins {
     names: Arc<[String]>,
     /// True if this node uses TLS. Its certificate then authenticates its name, which defeats DNS rebinding.
     has_tls: bool,
+    /// This node's `client_address`.
+    address: Arc<str>,
+    /// True if no setting, such as `public`, shows that strangers reach this node.
+    has_only_private_callers: bool,
     members: Members,
 }
 
@@ -76,16 +82,22 @@ impl Origins {
         let addresses = [Some(&config.client_address), config.client_listen_address.as_ref()];
         let own = addresses.into_iter().flatten().filter_map(|address| host_of(address.as_str()));
         let names = own.chain(allowed.iter().filter_map(|origin| host_of(origin.split_once("://")?.1))).collect();
-        Self { allowed: allowed.into(), names, has_tls: config.tls.is_some(), members }
+        Self {
+            allowed: allowed.into(),
+            names,
+            has_tls: config.tls.is_some(),
+            address: config.client_address.as_str().into(),
+            has_only_private_callers: config.access.has_only_private_callers(),
+            members,
+        }
     }
 
     /// Classifies the page that sent a request. Returns None if the request has no `Origin`.
     ///
     /// # Errors
     /// If the page isn't permitted, or `Host` isn't known to be a name of this node.
-    pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap) -> Result<Option<PermittedPage>, Refusal> {
-        let host = headers.get(HOST).and_then(|host| host.to_str().ok()).or(uri.authority().map(Authority::as_str));
-        let host = host.unwrap_or_default();
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<Option<PermittedPage>, Refusal> {
+        let host = host_in(headers);
         // Browsers send `Sec-Fetch-Site` only over HTTPS or to loopback addresses, and scripts can't set it. So a
         // request with this header isn't DNS rebinding: it comes from a loopback URL, through a proxy with a
         // certificate for this name, or from a non-browser client.
@@ -106,11 +118,37 @@ impl Origins {
         }
     }
 
+    /// Returns an origin of the application that no stranger can choose: that of `site` if the configuration names it,
+    /// and otherwise this node's own.
+    ///
+    /// Anybody can write `Host` and `X-Forwarded-Host`, and many proxies pass them on unchecked. So even a trusted
+    /// proxy can only select among the configured origins. A node that no strangers reach also accepts any `Host`.
+    pub(crate) fn trusted_origin(&self, site: &Site, headers: &HeaderMap) -> String {
+        let is_configured = |origin: &String| {
+            // A node on loopback is also reached as `localhost`, or through a proxy on the same computer.
+            let is_local = origin.split_once("://").is_some_and(|(_, host)| is_loopback(host));
+            self.allowed.contains(origin)
+                || self.is_own(origin, &self.address)
+                || is_local && is_loopback(&self.address)
+        };
+        let scheme = if site.has_tls() { "https" } else { "http" };
+        let by_host = || {
+            let origin = normalize_origin(&format!("{scheme}://{}", host_in(headers)));
+            origin.filter(|origin| self.has_only_private_callers || is_configured(origin))
+        };
+        let claimed = normalize_origin(&site.origin).filter(is_configured).or_else(by_host);
+        claimed.unwrap_or_else(|| self.origin_at(&self.address))
+    }
+
     /// Returns true if `origin` is this node, as addressed by `host`, or another node of the cluster.
     fn is_own(&self, origin: &str, host: &str) -> bool {
-        let scheme = if self.has_tls { "https" } else { "http" };
-        let is_at = |address: &str| normalize_origin(&format!("{scheme}://{address}")).is_some_and(|own| own == origin);
+        let is_at = |address: &str| normalize_origin(&self.origin_at(address)).is_some_and(|own| own == origin);
         is_at(host) || (self.members)().iter().any(|address| is_at(address))
+    }
+
+    /// Returns the origin of the node at `address`, which isn't normalized.
+    fn origin_at(&self, address: &str) -> String {
+        format!("{}://{address}", if self.has_tls { "https" } else { "http" })
     }
 
     /// Returns true if `host` is safe from DNS rebinding: an IP address, a private or configured name, or a member's
@@ -125,6 +163,10 @@ impl Origins {
             || (self.members)().iter().any(|address| host_of(address).as_ref() == Some(&name))
             || self.allowed.iter().any(|allowed| allowed == EVERYBODY)
     }
+}
+
+fn host_in(headers: &HeaderMap) -> &str {
+    headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
 }
 
 /// Returns true if the `allowed_origins` entry `allowed` matches `origin`. The caller handles `*`.
@@ -162,6 +204,8 @@ fn normalize_origin(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use replicator_node::config::AccessConfig;
+
     use super::*;
 
     impl Origins {
@@ -171,6 +215,8 @@ mod tests {
                 allowed: allowed.iter().map(|&origin| origin.to_owned()).collect(),
                 names: ["node.example".to_owned()].into(),
                 has_tls: false,
+                address: "node.example:7101".into(),
+                has_only_private_callers: false,
                 members: Arc::new(|| vec!["10.0.0.2:7101".to_owned(), "other.example:7101".to_owned()]),
             }
         }
@@ -178,7 +224,7 @@ mod tests {
 
     fn check(origins: &Origins, headers: &[(&'static str, &str)]) -> Result<Option<PermittedPage>, Refusal> {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-        origins.check(&Uri::from_static("/v1/interface"), &headers)
+        origins.check(&headers)
     }
 
     #[test]
@@ -242,5 +288,44 @@ mod tests {
         let from = |origin| check(&all, &[("host", "n1:80"), ("origin", origin)]).unwrap();
         assert_eq!(from("https://a.example"), Some(PermittedPage::Foreign), "it can't use logins");
         assert_eq!(from("http://n1"), Some(PermittedPage::Own));
+    }
+
+    fn trusted(origins: &Origins, access: &AccessConfig, headers: &[(&'static str, &str)]) -> String {
+        let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+        origins.trusted_origin(&Site::of(access, false, &headers), &headers)
+    }
+
+    #[test]
+    fn stranger_selects_only_among_the_configured_origins() {
+        const OWN: &str = "http://node.example:7101";
+        let (origins, access) = (Origins::of(&["https://shop.example", "*", "localhost"]), AccessConfig::default());
+        let https = ("x-forwarded-proto", "https");
+        for (headers, expected) in [
+            (&[("host", "Shop.example:443"), https][..], "https://shop.example"),
+            (&[("host", "nodes"), ("x-forwarded-host", "shop.example"), https], "https://shop.example"),
+            (&[("host", "shop.example"), ("x-forwarded-host", "evil.example"), https], "https://shop.example"),
+            (&[("host", "other.example:7101")], "http://other.example:7101"),
+            (&[("host", "evil.example"), ("sec-fetch-site", "none")], OWN),
+            (&[("host", "198.51.100.7")], OWN),
+            (&[("host", "localhost")], OWN),
+            (&[("host", "shop.example"), ("x-forwarded-proto", "http")], OWN),
+            (&[("forwarded", "host=evil.example")], OWN),
+            (&[], OWN),
+        ] {
+            assert_eq!(trusted(&origins, &access, headers), expected, "{headers:?}");
+        }
+        let published = AccessConfig { public_url: "https://shop.example/eu".to_owned().try_into().ok(), ..access };
+        assert_eq!(trusted(&origins, &published, &[("host", "other.example:7101")]), "https://shop.example");
+    }
+
+    #[test]
+    fn private_and_local_nodes_need_no_configured_origin() {
+        let access = AccessConfig::default();
+        let private = Origins { has_only_private_callers: true, ..Origins::of(&[]) };
+        let headers = [("host", "wiki.example"), ("x-forwarded-host", "evil.example"), ("x-forwarded-proto", "https")];
+        assert_eq!(trusted(&private, &access, &headers), "https://wiki.example");
+        let local = Origins { address: "127.0.0.1:7101".into(), ..Origins::of(&[]) };
+        assert_eq!(trusted(&local, &access, &[("host", "localhost:5173")]), "http://localhost:5173");
+        assert_eq!(trusted(&local, &access, &headers), "http://127.0.0.1:7101");
     }
 }

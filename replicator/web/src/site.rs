@@ -23,8 +23,9 @@ pub(crate) struct Site {
 impl Site {
     /// Determines a request's base URL: the configured `public_url`, or else from the request's headers.
     ///
-    /// Forwarding headers are accepted from any sender: they affect only that sender's response, and a cross-site page
-    /// can't make a browser send them.
+    /// The headers are accepted from any sender, because a cross-site page can't make a browser forge them. So the
+    /// result may affect only that sender, as in its cookies and its login. Anything else needs
+    /// [`Origins::trusted_origin`](crate::origins::Origins::trusted_origin).
     pub(crate) fn of(config: &AccessConfig, has_tls: bool, headers: &HeaderMap) -> Self {
         if let Some(url) = &config.public_url {
             let (origin, path) = (url.origin().to_owned(), url.path().to_owned());
@@ -57,7 +58,8 @@ impl Site {
     }
 }
 
-fn is_loopback(host: &str) -> bool {
+/// Returns true if `host`, which may have a port, names the computer that resolves it.
+pub(crate) fn is_loopback(host: &str) -> bool {
     let host = host.parse::<Authority>().map(|host| host.host().to_ascii_lowercase()).unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host == "localhost" || host.ends_with(".localhost") || address.is_ok_and(|address| address.is_loopback())

@@ -2,18 +2,15 @@
 
 mod admission;
 
-use std::{
-    net::Ipv4Addr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::Ipv4Addr, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use futures::future::try_join_all;
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
 use replicator_tests::{
-    Browser, Cluster, DEFAULT_TIMEOUT, Habits, Provider, Scenario, Way, module, scenario, until_reached, wait_until,
+    Browser, Cluster, DEFAULT_TIMEOUT, Habits, Provider, Scenario, Way, module, scenario, wait_until,
 };
 use replicator_tls::Tls;
 use serde_json::{Value, json};
@@ -28,6 +25,7 @@ struct Answer {
     status: u16,
     cookie: Option<String>,
     location: Option<String>,
+    has_retry_after: bool,
     body: Value,
 }
 
@@ -59,6 +57,7 @@ async fn send(
         status: status.with_context(|| format!("no status: {head}"))?,
         cookie: Some(cookies).filter(|cookies| !cookies.is_empty()),
         location: location.map(str::to_owned),
+        has_retry_after: head.contains("\r\nretry-after: "),
         body,
     })
 }
@@ -269,17 +268,14 @@ fn the_public_calls_methods_and_nothing_else() {
         let opened = ReplicatorServiceClient::new(channel).open_session(forever).await?.into_inner();
         ensure!(opened.ttl_ms == 15 * 60_000, "a stranger's session lives for {} ms", opened.ttl_ms);
 
-        // In four seconds the node admits 12 calls, and a burst of 6.
-        let limited = until_reached("20 calls exceed the rate", async || {
-            let (began, mut limited) = (Instant::now(), false);
-            for _ in 0..20 {
-                limited |= call("GET /v1/query/get?name=visits", "").await?.status == 429;
-            }
-            let took = began.elapsed();
-            Ok(if limited || took < Duration::from_secs(4) { Ok(limited) } else { Err(format!("they took {took:?}")) })
-        })
-        .await?;
-        ensure!(limited, "20 calls in a moment were answered, at 3 a second");
+        // The node admits a burst of 6 calls, and lets 30 more wait for up to ten seconds.
+        let began = Instant::now();
+        let answers = try_join_all((0..100).map(|_| call("GET /v1/query/get?name=visits", ""))).await?;
+        let (served, limited): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.status == 200);
+        let (served, took) = (served.len(), began.elapsed());
+        ensure!((30..=6 + 3 * (took.as_secs() as usize + 1)).contains(&served), "{served} calls in {took:?}");
+        ensure!(!limited.is_empty(), "100 calls at once were answered, at 3 a second");
+        ensure!(limited.iter().all(|answer| answer.status == 429 && answer.has_retry_after), "{}", limited[0].body);
         Ok(())
     });
 }

@@ -268,7 +268,8 @@ async fn pages_and_logins_have_the_same_outcome_with_and_without_the_router() {
             assert_eq!(outcome, routed.outcome(url, &headers).await, "{url} {headers:?}");
             let (status, answered, _) = outcome;
             assert_eq!(status, expected, "{url} {headers:?}");
-            for name in ["access-control-allow-origin", "access-control-allow-credentials", "vary"] {
+            assert_eq!(answered["vary"], "origin", "{url} {headers:?}");
+            for name in ["access-control-allow-origin", "access-control-allow-credentials"] {
                 assert_eq!(answered.contains_key(name), headers.contains(&page), "{name}: {url} {headers:?}");
             }
         }

@@ -21,12 +21,14 @@ use tonic::{
     Status,
     body::Body,
     codegen::http::{
-        HeaderMap,
-        header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY},
+        HeaderMap, StatusCode,
+        header::{
+            ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderValue, VARY,
+        },
     },
 };
 
-use super::answer::HttpResponse;
+use super::{answer::HttpResponse, headers::lists};
 use crate::memory::BodyMemory;
 
 /// Minimum size of a response or message to compress. Shorter data fits in one packet anyway.
@@ -35,6 +37,14 @@ pub(super) const BYTES_MIN: usize = 1_024;
 const STEP_BYTES: usize = 32 << 10;
 /// Estimated memory use of one gzip encoder.
 const ENCODER_BYTES: usize = 320 << 10;
+/// A response with one of these headers isn't compressed. Either its author has negotiated the encoding, as for the
+/// page's precompressed files, or byte ranges or a digest refer to the body as it is.
+const FIXED_ENCODING_HEADERS: [&str; 6] =
+    ["vary", "content-encoding", "accept-ranges", "content-range", "content-digest", "repr-digest"];
+/// Prefixes of the media types that gzip shrinks. Most other formats, such as JPEG or PDF, are compressed already.
+const COMPRESSIBLE_PREFIXES: [&str; 3] = ["text/", "application/grpc-web", "application/wasm"];
+/// Like [`COMPRESSIBLE_PREFIXES`], for suffixes, as in `application/problem+json` or `image/svg+xml`.
+const COMPRESSIBLE_SUFFIXES: [&str; 5] = ["json", "jsonl", "xml", "yaml", "javascript"];
 
 /// Returns true if the request's `Accept-Encoding` allows gzip.
 pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -59,11 +69,9 @@ pub(crate) async fn compress_response(answer: HttpResponse) -> HttpResponse {
     }
 }
 
-/// Compresses a response of at least `BYTES_MIN` bytes if `takes_gzip`. Skips streams, and responses that already have
-/// a `Vary` or a `Content-Encoding`, such as the page's precompressed files.
+/// Compresses a response if `takes_gzip` and it [is compressible](is_compressible).
 pub(super) async fn compress(answer: HttpResponse, takes_gzip: bool) -> HttpResponse {
-    let is_long = answer.body().size_hint().exact().is_some_and(|bytes| bytes >= BYTES_MIN as u64);
-    if !is_long || answer.headers().contains_key(VARY) || answer.headers().contains_key(CONTENT_ENCODING) {
+    if !is_compressible(&answer) {
         return answer;
     }
     let (mut parts, body) = answer.into_parts();
@@ -72,12 +80,34 @@ pub(super) async fn compress(answer: HttpResponse, takes_gzip: bool) -> HttpResp
         return HttpResponse::from_parts(parts, body);
     }
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    parts.headers.remove(CONTENT_LENGTH);
     let plain = match body.collect().await {
         Ok(whole) => whole.to_bytes(),
         Err(status) => return status.into_http(),
     };
     parts.extensions.insert(BodyMemory::Extra(ENCODER_BYTES + plain.len()));
     HttpResponse::from_parts(parts, Body::new(StreamBody::new(gzip(plain))))
+}
+
+/// Returns true if `answer` has a known length of at least `BYTES_MIN`, gzip would shrink it, and its headers would
+/// stay true. A route's response to a HEAD is judged by its `Content-Length`, so that it gets the headers of the GET.
+fn is_compressible(answer: &HttpResponse) -> bool {
+    let headers = answer.headers();
+    let stated_bytes = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    stated_bytes.or(answer.body().size_hint().exact()).is_some_and(|bytes| bytes >= BYTES_MIN as u64)
+        && !matches!(answer.status(), StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
+        && !FIXED_ENCODING_HEADERS.iter().any(|name| headers.contains_key(*name))
+        && !lists(headers, &CACHE_CONTROL, "no-transform")
+        // A strong tag identifies the exact bytes (RFC 9110, section 8.8.1). Weakening it would fail every `If-Match`.
+        && headers.get(ETAG).is_none_or(|tag| tag.as_bytes().starts_with(b"W/"))
+        && headers.get(CONTENT_TYPE).is_none_or(is_compressible_type)
+}
+
+fn is_compressible_type(content_type: &HeaderValue) -> bool {
+    let essence = content_type.to_str().unwrap_or_default().split(';').next().unwrap_or_default();
+    let essence = essence.trim_ascii().to_ascii_lowercase();
+    COMPRESSIBLE_PREFIXES.iter().any(|prefix| essence.starts_with(prefix))
+        || COMPRESSIBLE_SUFFIXES.iter().any(|suffix| essence.ends_with(suffix))
 }
 
 /// Compresses `plain` in steps, as fast as the client reads.
@@ -170,7 +200,6 @@ mod tests {
     use std::io::Read as _;
 
     use flate2::{read::GzDecoder, write};
-    use tonic::codegen::http::StatusCode;
 
     use super::{super::answer::json_answer, *};
 
@@ -195,6 +224,38 @@ mod tests {
                 GzDecoder::new(&*sent).read_to_end(&mut got).expect("it is gzip");
             }
             assert_eq!(got, plain);
+        }
+    }
+
+    #[tokio::test]
+    async fn response_is_compressed_only_if_it_shrinks_and_its_headers_stay_true() {
+        for (status, name, value, expected) in [
+            (200, "content-type", "Image/SVG+XML; charset=utf-8", true),
+            (200, "content-type", "application/grpc-web+proto", true),
+            (200, "content-type", "image/jpeg", false),
+            (200, "content-type", "application/zip", false),
+            (200, "cache-control", "max-age=60", true),
+            (200, "cache-control", "max-age=60, No-Transform", false),
+            (200, "etag", "W/\"1\"", true),
+            (200, "etag", "\"1\"", false),
+            (200, "accept-ranges", "bytes", false),
+            (200, "content-digest", "sha-256=:AA==:", false),
+            (206, "content-type", "text/plain", false),
+        ] {
+            let mut answer = json_answer(StatusCode::from_u16(status).unwrap(), vec![b'0'; 2_000]);
+            answer.headers_mut().insert(name, HeaderValue::from_static(value));
+            assert_eq!(compress(answer, true).await.headers().contains_key(CONTENT_ENCODING), expected, "{value}");
+        }
+    }
+
+    #[tokio::test]
+    async fn head_keeps_its_length_unless_the_get_is_compressed() {
+        for takes_gzip in [false, true] {
+            let mut answer = json_answer(StatusCode::OK, Vec::new());
+            answer.headers_mut().insert(CONTENT_LENGTH, 2_000.into());
+            let answer = crate::http::without_body(compress(answer, takes_gzip).await);
+            let found = [CONTENT_LENGTH, CONTENT_ENCODING, VARY].map(|name| answer.headers().contains_key(name));
+            assert_eq!(found, [!takes_gzip, takes_gzip, true]);
         }
     }
 

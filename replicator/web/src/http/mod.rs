@@ -8,6 +8,7 @@ mod calls;
 mod compression;
 mod encryption;
 mod events;
+mod headers;
 mod heartbeats;
 mod live;
 mod login;
@@ -41,6 +42,7 @@ pub use self::{
     application::Application,
     body::{RequestBody, read_small_body},
     calls::{HttpCaller, caller_id},
+    headers::complete_headers,
     heartbeats::HEARTBEATS,
     notice::{explain, is_opened_by_person},
     pages::Pages,
@@ -55,7 +57,7 @@ use self::{
     compression::{MessageCompressor, compress},
     events::{cursor_after, events, reconnect_answer, topics_in},
     heartbeats::{INTERVAL, answer_with_heartbeats},
-    routes::Hashers,
+    routes::{Hashers, Turns},
     watch::{WatchedItems, watch},
 };
 pub(crate) use self::{
@@ -66,8 +68,9 @@ use super::{
     access::{ApiPath, ToRoute},
     interface::Interface,
     memory::memory_of,
+    origins::Origins,
     query,
-    users::{Subscriber, Users, user_of},
+    users::{AdmittedCaller, Subscriber, Users, user_of},
 };
 
 /// The response header with the cursor of the last log entry that the response reflects.
@@ -80,8 +83,10 @@ pub struct HttpApi {
     pages: Pages,
     sessions: Sessions,
     users: Users,
+    origins: Origins,
     compressor: Arc<MessageCompressor>,
     hashers: Hashers,
+    turns: Turns,
 }
 
 impl HttpApi {
@@ -109,6 +114,10 @@ impl HttpApi {
 
     async fn route(self: Arc<Self>, mut request: Request<RequestBody>) -> Result<HttpResponse, HttpError> {
         read_small_body(&mut request).await?;
+        // Waiting here, and not in access control, lets heartbeats flow meanwhile.
+        if let Some(caller) = request.extensions().get::<AdmittedCaller>() {
+            caller.wait_for_turn().await;
+        }
         let (parts, body) = request.into_parts();
         if parts.extensions.get::<ToRoute>().is_some() {
             return Ok(Box::pin(self.answer_routed(&parts, body.into_stream())).await);
@@ -125,7 +134,7 @@ impl HttpApi {
 }
 
 /// Strips the body from the response to a HEAD request, keeping the headers and length of the GET response. A route
-/// may have left the body out itself, so the length of an empty body is omitted.
+/// may have left the body out itself, so an empty body keeps the route's `Content-Length`, or has none.
 pub fn without_body(answer: HttpResponse) -> HttpResponse {
     let (mut parts, body) = answer.into_parts();
     if let Some(bytes) = http_body::Body::size_hint(&body).exact().filter(|bytes| *bytes > 0) {
@@ -181,9 +190,15 @@ impl<'a> Endpoint<'a> {
 }
 
 impl HttpApi {
-    pub fn new(node: Arc<Node>, application: Application, pages: Pages, users: Users) -> Self {
+    pub fn new(node: Arc<Node>, application: Application, pages: Pages, users: Users, origins: Origins) -> Self {
         let (sessions, compressor, hashers) = (Sessions::new(node.clone()), Arc::default(), Hashers::default());
-        Self { sessions, node, application, pages, users, compressor, hashers }
+        Self { sessions, node, application, pages, users, origins, compressor, hashers, turns: Turns::default() }
+    }
+
+    /// Returns the origin for the URL that a route's handler sees, such as `https://shop.example`. No stranger can
+    /// choose it, so the handler may put it into a link for somebody else.
+    pub fn trusted_origin(&self, headers: &http::HeaderMap) -> String {
+        self.origins.trusted_origin(&self.users.site(headers), headers)
     }
 
     fn subscriber(&self, parts: &Parts, topics: Vec<String>) -> Subscriber {

@@ -1,8 +1,10 @@
 //! Extracts a call's login from its headers, for access control.
 
+use std::time::Duration;
+
 use percent_encoding::percent_decode_str;
 use replicator_node::config::WebhookConfig;
-use replicator_routes::wire::longest_prefix;
+use statemachine_wire::http::longest_prefix;
 use replicator_types::User;
 use tonic::{
     Status,
@@ -29,9 +31,22 @@ pub struct AdmittedCaller {
     pub is_anonymous: bool,
     /// True if the caller may use operator-only methods.
     pub is_operator: bool,
+    /// How long the call must wait, so that an anonymous caller stays within its rate limit.
+    pub delay: Duration,
 }
 
 impl AdmittedCaller {
+    /// Waits for [`Self::delay`]. Each admitted call must do so once, before it is handled.
+    pub fn wait_for_turn(&self) -> impl Future<Output = ()> + use<> {
+        // Boxed, so that calls without a delay don't reserve memory for the timer.
+        let timer = (!self.delay.is_zero()).then(|| Box::pin(tokio::time::sleep(self.delay)));
+        async {
+            if let Some(timer) = timer {
+                timer.await;
+            }
+        }
+    }
+
     #[must_use]
     pub const fn audience(&self) -> Audience {
         if self.is_operator { Audience::Operator } else { Audience::Others }
@@ -109,7 +124,6 @@ impl Users {
         }
         // The caller of a webhook or a route may use a bearer token of its own, which is no login here.
         let takes_any_token = webhook_method(request).is_some() || request.extensions().get::<ToRoute>().is_some();
-        let is_optional = is_by_cookie || takes_any_token;
-        Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie, is_optional }))
+        Ok(Some(PresentedLogin { users: self.clone(), login: login.to_owned(), is_by_cookie, takes_any_token }))
     }
 }

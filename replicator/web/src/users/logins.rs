@@ -48,8 +48,8 @@ pub struct PresentedLogin {
     pub(super) users: Users,
     pub(super) login: String,
     pub(super) is_by_cookie: bool,
-    /// True if an invalid login makes the caller anonymous instead of failing the call. Set for cookies and webhooks.
-    pub(super) is_optional: bool,
+    /// True for a route or a webhook, whose caller may send a bearer token that isn't meant for the node.
+    pub(super) takes_any_token: bool,
 }
 
 impl PresentedLogin {
@@ -57,16 +57,19 @@ impl PresentedLogin {
     /// format.
     ///
     /// # Errors
-    /// If a provider's token is invalid, the module refuses its user, or a stored login can't be looked up. An invalid
-    /// token in a cookie or a webhook yields None instead, so that the caller keeps anonymous access.
+    /// If a provider's token is invalid, the module refuses its user, or the login can't be checked now. An invalid
+    /// token in a cookie yields None instead, so that the browser keeps anonymous access. So does a token at a route or
+    /// a webhook that doesn't claim to be a provider's token for this application.
     pub async fn verify(self) -> Result<Option<LoggedIn>, Status> {
-        let verified = match self.is_by_cookie {
-            true => self.users.verify_cookie(&self.login).await,
-            false => self.users.verify(&self.login).await,
-        };
-        match verified {
-            Err(refused) if self.is_optional && refused.code() == Code::Unauthenticated => Ok(None),
-            Err(refused) if self.is_by_cookie && refused.code() == Code::PermissionDenied => Ok(None),
+        let Self { users, login, is_by_cookie, takes_any_token } = self;
+        if is_by_cookie {
+            return match users.verify_cookie(&login).await {
+                Err(refused) if matches!(refused.code(), Code::Unauthenticated | Code::PermissionDenied) => Ok(None),
+                verified => verified,
+            };
+        }
+        match users.verify(&login).await {
+            Err(_) if takes_any_token && !openid::is_token_for(&users.0.config.logins, &login) => Ok(None),
             verified => verified,
         }
     }
@@ -76,10 +79,10 @@ impl Users {
     /// Returns the provider that `token` names as its issuer, or None if `token` isn't a JWT with an issuer.
     ///
     /// # Errors
-    /// If the provider isn't configured.
+    /// If the provider isn't configured, or as [`Self::provider_named`].
     async fn provider_of(&self, token: &str) -> Result<Option<&Arc<Provider>>, Status> {
         let Some(issuer) = openid::issuer_of(token) else { return Ok(None) };
-        self.provider_named(&issuer).await.map(Some).ok_or_else(|| {
+        self.provider_named(&issuer).await?.map(Some).ok_or_else(|| {
             Status::unauthenticated(format!(
                 "the token is of {issuer:?}, which isn't among the providers below [[login]] in this node's configuration"
             ))
@@ -87,13 +90,19 @@ impl Users {
     }
 
     /// Returns the configured provider whose tokens have the `iss` claim `issuer`.
-    async fn provider_named(&self, issuer: &str) -> Option<&Arc<Provider>> {
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if no provider matches, but `issuer` may be a tenant of a provider that can't be reached.
+    async fn provider_named(&self, issuer: &str) -> Result<Option<&Arc<Provider>>, Status> {
+        let mut unmatched = Ok(None);
         for provider in &self.0.providers {
-            if provider.issuer_of_users(issuer).await.is_some() {
-                return Some(provider);
+            match provider.issuer_of_users(issuer).await {
+                Ok(Some(_)) => return Ok(Some(provider)),
+                Ok(None) => {}
+                Err(unavailable) => unmatched = Err(unavailable),
             }
         }
-        None
+        unmatched
     }
 
     /// Verifies a provider's token or a login secret.
@@ -101,7 +110,7 @@ impl Users {
         let Some(provider) = self.provider_of(login).await? else {
             return Ok(secret_user(login).map(LoggedIn::visitor));
         };
-        let token = provider.verify(login).await.map_err(Status::unauthenticated)?;
+        let token = provider.verify(login).await?;
         let (user, expires_s, access) = (token.user.clone(), Some(token.expires_s), self.admit_token(&token).await?);
         Ok(Some(LoggedIn { user, is_vouched: true, stored: None, expires_s, access }))
     }
@@ -112,7 +121,7 @@ impl Users {
         let login = hash(secret);
         let user = node.requests.user_of_login(&login, Instant::now() + DEADLINE).await;
         match user.map_err(|error| status(node, error))? {
-            Some(user) if self.still_admits(&user, secret).await => {
+            Some(user) if self.still_admits(&user, secret).await? => {
                 let access = if secret.contains(READ_ONLY) { Access::ReadOnly } else { Access::Full };
                 Ok(Some(LoggedIn { user, is_vouched: true, stored: Some(login), expires_s: None, access }))
             }
@@ -122,10 +131,10 @@ impl Users {
 
     /// Returns true if a stored login is still acceptable: the provider of `user` is still configured, and either
     /// admits everybody or has the same admission rules as when `secret` was issued.
-    async fn still_admits(&self, user: &User, secret: &str) -> bool {
+    async fn still_admits(&self, user: &User, secret: &str) -> Result<bool, Status> {
         let name = user.as_str().strip_prefix("openid:").and_then(|name| name.split_once('#'));
-        let Some((issuer, _)) = name else { return false };
-        self.provider_named(issuer).await.is_some_and(|provider| secret.ends_with(&provider.rules_suffix))
+        let Some((issuer, _)) = name else { return Ok(false) };
+        Ok(self.provider_named(issuer).await?.is_some_and(|provider| secret.ends_with(&provider.rules_suffix)))
     }
 
     /// Wraps a response `stream` so that it ends when `login` ends or can't be checked. The browser then reconnects
@@ -173,7 +182,7 @@ impl Users {
         if let Some(token) = token
             && let Some(provider) = self.provider_of(token).await?
         {
-            let (user, claims) = provider.verify_for(token, None).await.map_err(Status::unauthenticated)?;
+            let (user, claims) = provider.verify_for(token, None).await?;
             let profile = Profile::of_token(&claims, &provider.config).map_err(Status::permission_denied)?;
             let cookies = self.start_login(user.clone(), &profile, provider, site, random).await?;
             return Ok((user, cookies));

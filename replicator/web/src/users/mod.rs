@@ -19,7 +19,11 @@ mod signatures;
 mod topics;
 mod verified_tokens;
 
-use std::{net::IpAddr, sync::Arc, time::Instant};
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use replicator_environment::{ConnectionOrigin, OperatorSecret};
 use replicator_node::{Node, config::AccessConfig};
@@ -96,7 +100,6 @@ impl Users {
     }
 
     fn with_node(config: &AccessConfig, has_tls: bool, node: Option<Arc<Node>>) -> Self {
-        signatures::install();
         let providers = config.logins.iter().map(|login| Arc::new(Provider::new(login.clone()))).collect();
         let [anonymous, wrong_signatures] = [config.public_calls_per_sec; 2].map(RateLimit::new);
         let (sessions, application) = (node.clone().map(Sessions::new), Application::default());
@@ -142,11 +145,16 @@ impl Users {
         }
     }
 
+    /// Returns the caller's IP address: that of the connection, or the address that a trusted proxy reports. None if
+    /// the connection has no address.
+    pub fn caller_address(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Option<IpAddr> {
+        Some(rate::caller_address(origin.address?, headers, &self.0.config.trusted_proxies))
+    }
+
     /// Returns the IPv4 address or IPv6 /64 network that identifies an anonymous caller, looking behind trusted
     /// proxies.
     pub fn network(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Option<IpAddr> {
-        let from = origin.address?;
-        Some(rate::network_of(rate::caller_address(from, headers, &self.0.config.trusted_proxies)))
+        self.caller_address(origin, headers).map(rate::network_of)
     }
 
     /// Returns the caller's rate limit for webhooks with wrong or missing signatures. Authenticated callers have it
@@ -156,17 +164,15 @@ impl Users {
         WrongSignatures { limit: &self.0.wrong_signatures, address }
     }
 
-    /// Charges one call to an anonymous caller's rate limit.
+    /// Charges one call to an anonymous caller's rate limit. Returns how long the call must wait for its turn.
     ///
     /// # Errors
-    /// If the caller's address has made too many calls.
-    pub fn limit(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Result<(), Status> {
-        let Some(from) = origin.address else { return Ok(()) };
-        let address = rate::caller_address(from, headers, &self.0.config.trusted_proxies);
-        if self.0.anonymous.admits(address, Instant::now()) {
-            return Ok(());
-        }
-        let max = self.0.config.public_calls_per_sec;
-        Err(Status::resource_exhausted(format!("{address} makes more than {max} calls a second: wait")))
+    /// If too many calls of the caller's address are waiting.
+    pub fn limit(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Result<Duration, Status> {
+        let Some(address) = self.caller_address(origin, headers) else { return Ok(Duration::ZERO) };
+        self.0.anonymous.reserve(address, Instant::now()).ok_or_else(|| {
+            let max = self.0.config.public_calls_per_sec;
+            Status::resource_exhausted(format!("{address} makes more than {max} calls a second: wait"))
+        })
     }
 }

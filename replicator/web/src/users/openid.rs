@@ -4,16 +4,15 @@
 //! token names an unknown key.
 
 use std::{
+    fmt::Display,
     path::Path,
     sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
 use jsonwebtoken::{
-    DecodingKey, Validation,
+    DecodingKey,
     dangerous::insecure_decode_claims,
-    decode, decode_header,
-    errors::ErrorKind,
     get_current_timestamp,
     jwk::{Jwk, JwkSet, PublicKeyUse},
 };
@@ -21,12 +20,15 @@ use replicator_environment::contain_panics;
 use replicator_node::config::LoginConfig;
 use replicator_types::User;
 use serde::Deserialize;
+use serde_json::Value;
+use tonic::Status;
 
 use super::{
     admission::VerifiedToken,
     discovery::Discovery,
     fetch,
     profile::{Claims, Profile, rules_suffix},
+    signatures::SignedToken,
     verified_tokens::VerifiedTokens,
 };
 
@@ -95,11 +97,48 @@ pub(crate) fn is_token_for(providers: &[LoginConfig], token: &str) -> bool {
         url.split('/').nth(2).unwrap_or(url)
     }
     let Some(issuer) = issuer_of(token) else { return false };
-    let claims = insecure_decode_claims::<Claims>(token).ok().filter(can_log_in);
-    let Some(named) = claims.and_then(|mut claims| claims.remove("aud")) else { return false };
-    let audiences = named.as_array().map_or(std::slice::from_ref(&named), Vec::as_slice);
-    let issuers = providers.iter().filter(|provider| host(&provider.issuer) == host(&issuer));
-    issuers.flat_map(|provider| &provider.audience).any(|own| audiences.iter().any(|audience| audience == own))
+    let Some(claims) = insecure_decode_claims::<Claims>(token).ok().filter(can_log_in) else { return false };
+    providers.iter().any(|provider| host(&provider.issuer) == host(&issuer) && is_for_audience(&claims, provider))
+}
+
+/// Returns true if the claim `aud`, which is a name or a list of names, has one of the names in `config.audience`.
+fn is_for_audience(claims: &Claims, config: &LoginConfig) -> bool {
+    let Some(named) = claims.get("aud") else { return false };
+    let audiences = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+    config.audience.iter().any(|own| audiences.iter().any(|audience| audience == own))
+}
+
+/// Why the claims of a token with a valid signature log nobody in. Each message follows "the token of ISSUER".
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ClaimError {
+    #[error("has no `{0}`")]
+    Missing(&'static str),
+    #[error("has expired: log in again")]
+    Expired,
+    #[error("isn't valid yet: is a clock wrong?")]
+    Early,
+    #[error("is for another application: its `aud` isn't {0:?}")]
+    OtherAudience(Vec<String>),
+    #[error("reports a logout")]
+    Logout,
+}
+
+/// Checks the registered claims of a token (RFC 7519, section 4.1), apart from `iss`. Returns the claim `sub`.
+fn check_claims<'a>(claims: &'a Claims, config: &LoginConfig, now_s: u64) -> Result<&'a str, ClaimError> {
+    let subject = claims.get("sub").and_then(Value::as_str).ok_or(ClaimError::Missing("sub"))?;
+    let expires_s = claims.get("exp").and_then(Value::as_f64).ok_or(ClaimError::Missing("exp"))?;
+    let is_early = |begins: &Value| begins.as_f64().is_none_or(|begins_s| begins_s > (now_s + LEEWAY_S) as f64);
+    if expires_s < now_s.saturating_sub(LEEWAY_S) as f64 {
+        Err(ClaimError::Expired)
+    } else if claims.get("nbf").is_some_and(is_early) {
+        Err(ClaimError::Early)
+    } else if !is_for_audience(claims, config) {
+        Err(ClaimError::OtherAudience(config.audience.clone()))
+    } else if !can_log_in(claims) {
+        Err(ClaimError::Logout)
+    } else {
+        Ok(subject)
+    }
 }
 
 impl Provider {
@@ -135,22 +174,37 @@ impl Provider {
 
     /// Returns the issuer as it appears in user names, for tokens with this `iss` claim. Returns None if this provider
     /// doesn't issue such tokens.
-    pub(super) async fn issuer_of_users(&self, iss: &str) -> Option<String> {
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if only the discovery document could tell, and it can't be read.
+    pub(super) async fn issuer_of_users(&self, iss: &str) -> Result<Option<String>, Status> {
         // Google leaves out the scheme in some tokens.
         if iss == self.issuer() || self.issuer().strip_prefix("https://") == Some(iss) {
-            return Some(self.issuer().to_owned());
+            return Ok(Some(self.issuer().to_owned()));
         }
         // A multi-tenant provider puts the user's tenant into `iss`.
         let host = |url: &str| url.split('/').nth(2).map(str::to_owned);
-        let may_be_tenant = host(iss).is_some() && host(iss) == host(self.issuer());
-        let is_tenant =
-            may_be_tenant && Box::pin(self.discovery()).await.is_ok_and(|discovery| discovery.has_issuer(iss));
-        is_tenant.then(|| iss.to_owned())
+        if host(iss).is_none() || host(iss) != host(self.issuer()) {
+            return Ok(None);
+        }
+        match Box::pin(self.discovery()).await {
+            Ok(discovery) => Ok(discovery.has_issuer(iss).then(|| iss.to_owned())),
+            // A provider whose keys are configured needn't publish a discovery document.
+            Err(_) if self.config.keys.is_some() => Ok(None),
+            Err(failure) => Err(self.unavailable(&failure)),
+        }
     }
 
-    /// Verifies a bearer token, with caching. The error explains why the token is invalid or the configuration doesn't
-    /// admit its user.
-    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<Arc<VerifiedToken>, String> {
+    /// Returns the error for a token that may be valid, but can't be verified.
+    fn unavailable(&self, failure: &str) -> Status {
+        Status::unavailable(format!("the keys of {} can't be read now: {failure}", self.issuer()))
+    }
+
+    /// Verifies a bearer token, with caching.
+    ///
+    /// # Errors
+    /// As [`Self::verify_for`]. `UNAUTHENTICATED` also if the configuration doesn't admit the token's user.
+    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<Arc<VerifiedToken>, Status> {
         let known = self.known();
         if let Some(verified) = known.verified.find_at(token, get_current_timestamp()) {
             self.renew_old_keys(&known);
@@ -159,73 +213,57 @@ impl Provider {
         // Boxed, so that cache hits don't reserve memory for this future.
         let (user, claims) = Box::pin(self.verify_for(token, None)).await?;
         let expires_s = claims.get("exp").and_then(|claim| claim.as_f64()).unwrap_or_default() as u64;
-        let verified = Arc::new(VerifiedToken::new(user, Profile::of_token(&claims, &self.config)?, expires_s));
+        let profile = Profile::of_token(&claims, &self.config).map_err(Status::unauthenticated)?;
+        let verified = Arc::new(VerifiedToken::new(user, profile, expires_s));
         known.verified.insert(token, verified.clone(), get_current_timestamp()..expires_s);
         Ok(verified)
     }
 
     /// Verifies a token, bypassing the cache, and returns its user and claims. If `nonce` is given, the token's `nonce`
     /// claim must match.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if the token is invalid, and `UNAVAILABLE` if the provider's keys can't be read.
     pub(super) async fn verify_for(
         self: &Arc<Self>,
         token: &str,
         nonce: Option<&str>,
-    ) -> Result<(User, Claims), String> {
+    ) -> Result<(User, Claims), Status> {
         let issuer = self.issuer();
-        let header = decode_header(token).map_err(|_| format!("the token of {issuer} can't be read"))?;
+        let invalid = |why: &dyn Display| Status::unauthenticated(format!("the token of {issuer} {why}"));
+        let signed = SignedToken::parse(token).map_err(|error| invalid(&error))?;
         let iss = issuer_of(token).unwrap_or_default();
+        let users = self.issuer_of_users(&iss).await?;
         let users =
-            self.issuer_of_users(&iss).await.ok_or_else(|| format!("the token is of {iss:?}, not of {issuer}"))?;
-        let key = self.key(header.kid.as_deref()).await?;
-        let mut rules = Validation::new(header.alg);
-        (rules.validate_nbf, rules.leeway) = (true, LEEWAY_S);
-        rules.set_required_spec_claims(&REQUIRED_CLAIMS);
-        rules.set_issuer(&[iss]);
-        rules.set_audience(&self.config.audience);
-        let why = |error: jsonwebtoken::errors::Error| match error.into_kind() {
-            ErrorKind::ExpiredSignature => format!("the token of {issuer} has expired: log in again"),
-            ErrorKind::ImmatureSignature => format!("the token of {issuer} isn't valid yet: is a clock wrong?"),
-            ErrorKind::InvalidAudience => {
-                format!("the token of {issuer} is for another application: its `aud` isn't {:?}", self.config.audience)
-            }
-            ErrorKind::InvalidSignature => format!("the token isn't signed by {issuer}"),
-            ErrorKind::MissingRequiredClaim(claim) => format!("the token of {issuer} has no `{claim}`"),
-            ErrorKind::UnsupportedAlgorithm | ErrorKind::InvalidAlgorithm => {
-                format!("the token of {issuer} is signed by {:?}, which isn't accepted with this key", header.alg)
-            }
-            other => format!("the token of {issuer} isn't valid: {other:?}"),
-        };
-        let claims = decode::<Claims>(token, &key, &rules).map_err(why)?.claims;
-        if !can_log_in(&claims) {
-            return Err(format!("the token of {issuer} reports a logout"));
+            users.ok_or_else(|| Status::unauthenticated(format!("the token is of {iss:?}, not of {issuer}")))?;
+        let claims = signed.verify(&self.key(signed.key_id()).await?).map_err(|error| invalid(&error))?;
+        let subject = check_claims(&claims, &self.config, get_current_timestamp()).map_err(|error| invalid(&error))?;
+        if nonce.is_some_and(|nonce| claims.get("nonce").and_then(Value::as_str) != Some(nonce)) {
+            return Err(invalid(&"is for another login"));
         }
-        let text = |name: &str| claims.get(name).and_then(|claim| claim.as_str());
-        if nonce.is_some_and(|nonce| text("nonce") != Some(nonce)) {
-            return Err(format!("the token of {issuer} is for another login"));
-        }
-        let subject = text("sub").ok_or_else(|| format!("the token of {issuer} has no `sub`"))?;
-        let user = User::of_openid(&users, subject).map_err(|error| error.to_string())?;
+        let user = User::of_openid(&users, subject).map_err(|error| Status::unauthenticated(error.to_string()))?;
         Ok((user, claims))
     }
 
     /// Returns the signing key `id`. If the key is unknown, refetches the provider's keys first.
-    async fn key(self: &Arc<Self>, id: Option<&str>) -> Result<DecodingKey, String> {
+    async fn key(self: &Arc<Self>, id: Option<&str>) -> Result<DecodingKey, Status> {
         let known = self.known();
         if let Some(key) = find(&known.set, id) {
             self.renew_old_keys(&known);
-            return key;
+            return key.map_err(Status::unauthenticated);
         }
         self.read_keys().await;
         let known = self.known();
-        find(&known.set, id).unwrap_or_else(|| {
-            let issuer = self.issuer();
-            Err(match known.failure {
-                Some(failure) => format!("the keys of {issuer} can't be read now: {failure}"),
-                None => {
-                    format!("the token is signed with the key {:?}, which {issuer} doesn't publish", id.unwrap_or(""))
-                }
-            })
-        })
+        match (find(&known.set, id), known.failure) {
+            (Some(key), _) => key.map_err(Status::unauthenticated),
+            (None, Some(failure)) => Err(self.unavailable(&failure)),
+            (None, None) => {
+                let (id, issuer) = (id.unwrap_or_default(), self.issuer());
+                Err(Status::unauthenticated(format!(
+                    "the token is signed with the key {id:?}, which {issuer} doesn't publish"
+                )))
+            }
+        }
     }
 
     /// Refetches the keys in the background if they are older than `KEYS_AGE_MAX`.

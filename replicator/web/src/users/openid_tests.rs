@@ -4,15 +4,21 @@ use replicator_node::config::AccessConfig;
 use serde_json::{Value, json};
 use test_provider as provider;
 use tonic::{
-    Status,
-    codegen::http::{HeaderMap, HeaderValue, header::COOKIE},
+    Code, Status,
+    codegen::http::{
+        HeaderMap, HeaderValue, Request,
+        header::{AUTHORIZATION, COOKIE},
+    },
 };
 
 use super::{
-    super::{LoginLink, ProviderAnswer, Users, cookie::Cookie, redirect::Authenticated, signatures},
+    super::{LoginLink, ProviderAnswer, Users, cookie::Cookie, redirect::Authenticated},
     *,
 };
-use crate::site::Site;
+use crate::{
+    access::{PlainHttp, ToRoute},
+    site::Site,
+};
 
 fn config(provider: &provider::Provider, keys: Option<String>) -> LoginConfig {
     LoginConfig {
@@ -25,7 +31,6 @@ fn config(provider: &provider::Provider, keys: Option<String>) -> LoginConfig {
 }
 
 async fn started() -> (provider::Provider, Arc<Provider>) {
-    signatures::install();
     let there = provider::Provider::start().await.unwrap();
     let config = config(&there, None);
     (there, Arc::new(Provider::new(config)))
@@ -64,8 +69,67 @@ async fn errors_say_what_is_wrong_with_a_token() {
         ("a.b.c".to_owned(), "can't be read"),
     ] {
         let refused = provider.verify(&token).await.unwrap_err();
-        assert!(refused.contains(why), "{refused}");
+        assert!(refused.code() == Code::Unauthenticated && refused.message().contains(why), "{refused}");
     }
+}
+
+#[test]
+fn claims_are_checked_with_a_leeway() {
+    let config = LoginConfig { audience: vec!["shop".to_owned()], ..LoginConfig::default() };
+    let other_audience = || Err(ClaimError::OtherAudience(config.audience.clone()));
+    for (name, value, expected) in [
+        ("exp", json!(940), Ok("7")),
+        ("exp", json!(939.5), Err(ClaimError::Expired)),
+        ("exp", json!("9999"), Err(ClaimError::Missing("exp"))),
+        ("nbf", json!(1_060), Ok("7")),
+        ("nbf", json!(1_061), Err(ClaimError::Early)),
+        ("nbf", json!("1"), Err(ClaimError::Early)),
+        ("aud", json!(["hall", "shop"]), Ok("7")),
+        ("aud", json!([]), other_audience()),
+        ("aud", json!(null), other_audience()),
+        ("sub", json!(7), Err(ClaimError::Missing("sub"))),
+        ("events", json!({ LOGOUT_EVENT: {} }), Err(ClaimError::Logout)),
+    ] {
+        let mut claims = json!({ "iss": "https://id.example", "sub": "7", "aud": "shop", "exp": 2_000 });
+        claims[name] = value;
+        assert_eq!(check_claims(claims.as_object().unwrap(), &config, 1_000), expected, "{claims}");
+    }
+}
+
+/// Returns whether a request to a route with the bearer `token` has a user, or the code of its rejection.
+async fn has_user_at_route(config: LoginConfig, token: &str) -> Result<bool, Code> {
+    let users = Users::new(&AccessConfig { logins: vec![config], ..AccessConfig::default() }, true);
+    let request = Request::get("/api").header(AUTHORIZATION, format!("Bearer {token}"));
+    let request = request.extension(PlainHttp).extension(ToRoute).body(()).unwrap();
+    let verified = users.login_of(&request).unwrap().unwrap().verify().await;
+    verified.map(|login| login.is_some()).map_err(|refused| refused.code())
+}
+
+#[tokio::test]
+async fn providers_token_at_a_route_never_becomes_anonymous() {
+    let (there, _) = started().await;
+    let dir = tempfile::tempdir().unwrap();
+    let missing = dir.path().join("keys.json").display().to_string();
+    let foreign = there.sign(&json!({ "iss": "https://own.example", "sub": "7", "aud": "shop", "exp": 1 }));
+    for (token, with_keys, without_keys) in [
+        (there.token("7", "shop", 3_600), Ok(true), Err(Code::Unavailable)),
+        (there.token("7", "shop", -120), Err(Code::Unauthenticated), Err(Code::Unavailable)),
+        (there.token("7", "another", 3_600), Ok(false), Ok(false)),
+        (foreign, Ok(false), Ok(false)),
+        ("a-key-of-the-application".to_owned(), Ok(false), Ok(false)),
+    ] {
+        assert_eq!(has_user_at_route(config(&there, None), &token).await, with_keys, "{token}");
+        assert_eq!(has_user_at_route(config(&there, Some(missing.clone())), &token).await, without_keys, "{token}");
+    }
+}
+
+#[tokio::test]
+async fn token_of_a_tenant_is_not_rejected_while_the_discovery_document_is_unreadable() {
+    let (there, _) = started().await;
+    there.behave(provider::Habits { discovery: json!({ "jwks_uri": 0 }), ..provider::Habits::default() });
+    let iss = format!("{}/tenant", there.issuer);
+    let token = there.sign(&json!({ "iss": iss, "sub": "7", "aud": "shop", "exp": 9_999_999_999_u64 }));
+    assert_eq!(has_user_at_route(config(&there, None), &token).await, Err(Code::Unavailable));
 }
 
 #[tokio::test]
@@ -78,7 +142,7 @@ async fn keys_are_replaced_without_a_restart() {
     there.rotate();
     let after = there.token("7", "shop", 60);
     let refused = provider.verify(&after).await.unwrap_err();
-    assert!(refused.contains("\"key-2\", which"), "they were read a moment ago: {refused}");
+    assert!(refused.message().contains("\"key-2\", which"), "they were read a moment ago: {refused}");
     forget_attempts(&provider);
     provider.verify(&after).await.unwrap();
     assert!(provider.verify(&before).await.is_err(), "the provider has withdrawn the old key");
@@ -107,13 +171,12 @@ async fn token_of_a_user_who_is_not_admitted_is_refused_each_time() {
         Arc::new(Provider::new(LoginConfig { allowed_groups: vec!["staff".to_owned()], ..config(&there, None) }));
     let token = there.token("7", "shop", 3_600);
     for _ in 0..3 {
-        assert!(provider.verify(&token).await.unwrap_err().contains("only for certain groups"));
+        assert!(provider.verify(&token).await.unwrap_err().message().contains("only for certain groups"));
     }
 }
 
 #[tokio::test]
 async fn keys_come_from_a_file_too_and_errors_name_it() {
-    signatures::install();
     let (there, _) = started().await;
     let keys = fetch::read(&format!("{}/keys", there.issuer)).await.unwrap();
     let file = std::env::temp_dir().join(format!("replicator-keys-{}.json", std::process::id()));
@@ -121,7 +184,8 @@ async fn keys_come_from_a_file_too_and_errors_name_it() {
     let provider = Arc::new(Provider::new(config(&there, Some(place))));
     let token = there.token("7", "shop", 60);
     let refused = provider.verify(&token).await.unwrap_err();
-    assert!(refused.contains("can't be read now") && refused.contains("replicator-keys-"), "{refused}");
+    let why = refused.message();
+    assert!(why.contains("can't be read now") && why.contains("replicator-keys-"), "{why}");
     std::fs::write(&file, keys).unwrap();
     forget_attempts(&provider);
     let verified = provider.verify(&token).await;

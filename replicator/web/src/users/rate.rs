@@ -15,6 +15,8 @@ use tonic::{Status, codegen::http::HeaderMap};
 const ADDRESSES_MAX: usize = 1 << 16;
 /// The burst size, as a duration: an address may make `rate * BURST` calls at once.
 const BURST: Duration = Duration::from_secs(2);
+/// How long a call beyond the burst may wait for its turn. So at most `rate * DELAY_MAX` calls of an address wait.
+const DELAY_MAX: Duration = Duration::from_secs(10);
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// A per-address leaky-bucket rate limiter.
@@ -29,14 +31,17 @@ impl RateLimit {
         Self { interval: Duration::from_secs(1) / per_second.max(1), used_until: Mutex::default() }
     }
 
-    /// Counts a call. Returns false if the address has made too many.
-    pub(super) fn admits(&self, address: IpAddr, now: Instant) -> bool {
-        self.update(address, now, |is_admitted| is_admitted)
+    /// Charges a call, and returns how long it must wait for its turn. Returns None, without charging the call, if that
+    /// is longer than [`DELAY_MAX`].
+    ///
+    /// Calls wait because a browser requests all images of a page at once, and retries none.
+    pub(super) fn reserve(&self, address: IpAddr, now: Instant) -> Option<Duration> {
+        Some(self.update(address, now, |delay| delay <= DELAY_MAX)).filter(|delay| *delay <= DELAY_MAX)
     }
 
-    /// Returns true if `address` is within its limit. `counts` receives that result, and decides whether to charge the
-    /// call.
-    fn update(&self, address: IpAddr, now: Instant, counts: impl FnOnce(bool) -> bool) -> bool {
+    /// Returns how long a call of `address` would have to wait to be within the limit. `counts` receives that delay,
+    /// and decides whether to charge the call.
+    fn update(&self, address: IpAddr, now: Instant, counts: impl FnOnce(Duration) -> bool) -> Duration {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
         if used_until.len() >= ADDRESSES_MAX {
             used_until.retain(|_, until| *until > now);
@@ -46,11 +51,11 @@ impl RateLimit {
         }
         let until = used_until.entry(network_of(address)).or_insert(now);
         let next = (*until).max(now) + self.interval;
-        let is_admitted = next <= now + BURST.max(self.interval);
-        if counts(is_admitted) {
+        let delay = next.saturating_duration_since(now + BURST);
+        if counts(delay) {
             *until = next;
         }
-        is_admitted
+        delay
     }
 }
 
@@ -67,7 +72,7 @@ impl WrongSignatures<'_> {
     /// # Errors
     /// If the caller's address has sent too many wrong signatures.
     pub fn check(&self) -> Result<(), Status> {
-        match self.address.filter(|address| !self.limit.update(*address, Instant::now(), |_| false)) {
+        match self.address.filter(|address| !self.limit.update(*address, Instant::now(), |_| false).is_zero()) {
             Some(address) => {
                 Err(Status::resource_exhausted(format!("{address} sends too many wrong signatures: wait")))
             }
@@ -131,7 +136,7 @@ mod tests {
     #[test]
     fn checks_are_free_and_calls_beyond_the_limit_are_owed() {
         let (limit, start, address) = (RateLimit::new(1), Instant::now(), IpAddr::from([192, 0, 2, 1]));
-        let has_room = |seconds| limit.update(address, start + Duration::from_secs(seconds), |_| false);
+        let has_room = |seconds| limit.update(address, start + Duration::from_secs(seconds), |_| false).is_zero();
         assert!((0..100).all(|_| has_room(0)));
         for _ in 0..5 {
             limit.update(address, start, |_| true);
@@ -142,7 +147,10 @@ mod tests {
     #[test]
     fn each_address_has_its_own_rate() {
         let (limit, start) = (RateLimit::new(10), Instant::now());
-        let at = |address: &str, ms| limit.admits(address.parse().unwrap(), start + Duration::from_millis(ms));
+        let at = |address: &str, ms| {
+            let now = start + Duration::from_millis(ms);
+            limit.update(address.parse().unwrap(), now, |delay| delay.is_zero()).is_zero()
+        };
         let admitted = |address, ms| (0..100).filter(|_| at(address, ms)).count();
         assert_eq!(admitted("192.0.2.1", 0), 20);
         assert_eq!(admitted("192.0.2.2", 0), 20);
@@ -154,10 +162,19 @@ mod tests {
     }
 
     #[test]
+    fn calls_beyond_the_burst_wait_at_the_rate_until_too_many_wait() {
+        let (limit, start, address) = (RateLimit::new(50), Instant::now(), IpAddr::from([192, 0, 2, 1]));
+        let reserve_all = |now| Vec::from_iter((0..1_000).filter_map(|_| limit.reserve(address, now)));
+        let expected = (1..=600_u64).map(|call| Duration::from_millis(20 * call.saturating_sub(100)));
+        assert_eq!(reserve_all(start), Vec::from_iter(expected));
+        assert_eq!(reserve_all(start + Duration::from_secs(1)).len(), 50, "rejected calls aren't charged");
+    }
+
+    #[test]
     fn many_addresses_take_bounded_memory() {
         let (limit, now) = (RateLimit::new(1), Instant::now());
         for address in 0..2 * ADDRESSES_MAX as u32 {
-            assert!(limit.admits(IpAddr::from(address.to_be_bytes()), now));
+            assert_eq!(limit.reserve(IpAddr::from(address.to_be_bytes()), now), Some(Duration::ZERO));
         }
         assert!(limit.used_until.lock().unwrap().len() <= ADDRESSES_MAX);
     }

@@ -291,8 +291,7 @@ impl Users {
         }
         let tokens = provider.redeem(code, &redirect_uri(site), &login.proof("verifier")).await;
         let tokens = tokens.map_err(Status::unauthenticated)?;
-        let verified = provider.verify_for(&tokens.id, Some(&login.proof("nonce"))).await;
-        let (user, mut claims) = verified.map_err(Status::unauthenticated)?;
+        let (user, mut claims) = provider.verify_for(&tokens.id, Some(&login.proof("nonce"))).await?;
         provider.add_userinfo(&mut claims, &tokens).await.map_err(Status::unavailable)?;
         Ok((user, claims, provider.as_ref()))
     }
