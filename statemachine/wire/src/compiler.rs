@@ -76,14 +76,35 @@ pub struct Script {
     pub exports: Vec<String>,
     /// Line of the first use of `import.meta.url`, `.dirname` or `.filename`.
     pub location_line: Option<usize>,
-    /// Name and line of each call to `fetch` or `setTimeout`, which only workflows may use. Empty in `node_modules`.
-    pub waiting_calls: Vec<(String, usize)>,
+    /// Empty for CommonJS in `node_modules`.
+    pub call_graph: CallGraph,
     /// The file's static SQL statements. Empty in `node_modules`.
     pub statements: Vec<Statement>,
     /// Clean-up code that a stopped workflow would skip. Empty in `node_modules`.
     pub finalizers: Vec<Finalizer>,
     /// Line of each `cx.waitFor` without `always` in a `Promise.race`, `Promise.all` or the like. Empty in `node_modules`.
     pub raced_waits: Vec<usize>,
+}
+
+/// What each part of a file needs in order to run. Omits code that seems prepared for the absence of a global.
+#[derive(Default, Serialize, Deserialize)]
+pub struct CallGraph {
+    /// The needs of each top-level name, including imported names. `default` stands for the value of `export default`,
+    /// and the empty name for the statements that declare nothing.
+    pub declarations: BTreeMap<String, Vec<Need>>,
+    /// The declaration or import behind each exported name, without those of `export *`.
+    pub exports: BTreeMap<String, Need>,
+}
+
+/// An edge of a [`CallGraph`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Need {
+    /// A top-level name of the same file.
+    Local(String),
+    /// An export of another file.
+    Import { specifier: String, name: String },
+    /// A name that the file doesn't declare. If it or its method is called, `call` is the callee, as in `console.time`.
+    Global { name: String, call: Option<String>, line: usize },
 }
 
 /// Clean-up code that a stopped workflow would skip, and that the author hasn't marked with `// harmless`.

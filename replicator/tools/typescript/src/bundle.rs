@@ -4,6 +4,7 @@
 //! doesn't depend on the project's location.
 
 mod common_js;
+mod globals;
 mod graph;
 mod missing;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use statemachine_wire::compiler::{Import, ImportKind, Script};
 pub(crate) use self::missing::explain_missing;
 use self::{
     common_js::Facade,
+    globals::Globals,
     graph::{File, Graph, is_json},
     workflows::Workflows,
 };
@@ -45,6 +47,7 @@ pub(crate) struct Bundle {
     /// `FILE:LINE` of the first import of `replicator/test`, if any.
     pub(crate) test_import: Option<String>,
     pub(crate) workflows: Workflows,
+    pub(crate) globals: Globals,
     /// Maps `(NAME, MODULE)` to the `FILE:LINE` of the first import of that name, for error messages.
     imported: BTreeMap<(String, String), String>,
 }
@@ -71,6 +74,7 @@ impl Bundle {
         for file in files.iter().filter(|file| file.is_used) {
             bundle.add(file, &files)?;
         }
+        bundle.globals = Globals::collect(&files);
         Ok(bundle)
     }
 

@@ -68,16 +68,17 @@ impl Builder {
     /// Builds the module of a project.
     ///
     /// # Errors
-    /// If a file can't be found, read, parsed or evaluated. The message names the file and the line.
+    /// If a file can't be found, read, parsed or evaluated, or uses an undefined global. The message names the file and
+    /// the line.
     pub fn build(&mut self, project: &Project) -> Result<Built> {
         let migrations = project.migrations()?;
         let bundle = self.bundle(project, project.main_file())?;
         if let Some(place) = &bundle.test_import {
             bail!("{place}: only tests can import replicator/test; run them with `replicator test`");
         }
-        let warnings = bundle.workflows.check()?;
+        bundle.workflows.check()?;
         let mut instance = self.engine.start_runtime(false)?;
-        let logs = [instance.evaluate(&bundle)?, warnings].concat();
+        let logs = [instance.evaluate(&bundle)?, bundle.globals.check(&mut instance)?].concat();
         let finish = json!({ "finish": { "migrations": migrations, "statements": bundle.statements } });
         let Definition { app, web } = instance.command(&finish)?;
         let module = image::with_memory(self.engine.wasm(), instance.memory())?;

@@ -13,7 +13,7 @@ use swc_ecma_transforms_base::{
 use swc_ecma_transforms_proposal::{decorator_2023_11::decorator_2023_11, decorators};
 use swc_ecma_transforms_typescript::{Config, typescript};
 
-use crate::{corrections, finalizers, imports, names, parentheses, print, races};
+use crate::{corrections, finalizers, imports, names, needs, parentheses, print, races};
 
 /// The file that is being compiled.
 pub(crate) struct File<'a> {
@@ -84,11 +84,15 @@ fn parse(file: &File<'_>) -> Result<Program, String> {
 }
 
 fn read_javascript(file: &File<'_>, mut program: Program) -> Result<Script, String> {
-    // Scope resolution is slow, and most files in a build are from packages, which need it only for `NODE_ENV`.
-    if !file.source.settings.is_in_package || file.source.text.contains("NODE_ENV") {
+    // Scope resolution is slow. A package's CommonJS has no exports to follow, so it needs that only for `NODE_ENV`.
+    let has_call_graph = !file.source.settings.is_in_package || program.is_module();
+    if has_call_graph || file.source.text.contains("NODE_ENV") {
         program.mutate(resolver(file.unresolved, file.top_level, false));
     }
     let mut script = imports::scan(file, &mut program)?;
+    if has_call_graph {
+        script.call_graph = needs::find(file, &program);
+    }
     script.is_common_js = program.is_script();
     if let Program::Module(module) = &program {
         script.imports.retain(|import| import.kind != ImportKind::Require);
@@ -124,6 +128,7 @@ fn compile_typescript(file: &File<'_>, mut program: Program) -> Result<Script, S
     corrections::finish(settings, &features, &mut program);
 
     let mut script = imports::scan(file, &mut program)?;
+    script.call_graph = needs::find(file, &program);
     let declaration = program.as_module().and_then(|module| module.body.iter().find(|item| item.is_module_decl()));
     if let (true, Some(declaration)) = (features.has_export_assignment, declaration) {
         return Err(

@@ -164,13 +164,6 @@ impl VisitMut for Scanner<'_> {
 
     fn visit_mut_call_expr(&mut self, call: &mut CallExpr) {
         self.script.statements.extend(self.statements.as_ref().and_then(|statements| statements.read(call)));
-        if let Some(name) = call.callee.as_expr().and_then(|function| function.as_ident())
-            && ["fetch", "setTimeout"].contains(&&*name.sym)
-            && self.file.is_global(name)
-            && !self.file.source.settings.is_in_package
-        {
-            self.script.waiting_calls.push((name.sym.to_string(), self.file.line(call.span.lo)));
-        }
         let kind = match &call.callee {
             Callee::Import(_) => Some(ImportKind::Call),
             Callee::Expr(function) if function.is_ident_ref_to("require") => Some(ImportKind::Require),

@@ -15,6 +15,7 @@ mod finalizers;
 mod host;
 mod imports;
 mod names;
+mod needs;
 mod parentheses;
 mod print;
 mod races;

@@ -19,11 +19,28 @@ let waits;
 /** @type {(provided: Waits) => void} */
 export const provideWaits = (provided) => void (waits = provided);
 
-/** @type {(name: string, advice: string) => Execution} */
-function currentFor(name, advice) {
+/** What to use outside of a workflow, by callee. */
+const INSTEAD = new Map([
+  ["fetch", "cx.fetch()"],
+  ["setTimeout", "cx.after()"],
+  ["AbortSignal.timeout", "cx.fetch(), with its timeoutMs"],
+]);
+
+/** @type {(call: string) => string} */
+const explain = (call) =>
+  `${call}() works only in a workflow(), because other calls can't wait. Use ${INSTEAD.get(call)}`;
+
+/**
+ * Returns the error of the callee `call`, if it waits and the service has no workflows.
+ * @type {(call: string) => string | undefined}
+ */
+export const explainFutileWait = (call) => (!waits && INSTEAD.has(call) ? explain(call) : undefined);
+
+/** @type {(call: string) => Execution} */
+function currentFor(call) {
   const execution = waits?.current();
   if (execution) return execution;
-  const message = `${name} works only in a workflow(), because other calls can't wait. Use ${advice}`;
+  const message = explain(call);
   // A package may catch the error.
   native.logOnce(`warning: ${message}`);
   throw new TypeError(message);
@@ -32,7 +49,7 @@ function currentFor(name, advice) {
 /** @type {(input: unknown, options?: RequestOptions) => Promise<Response>} */
 export function fetch(input, options) {
   try {
-    const execution = currentFor("fetch()", "cx.fetch()");
+    const execution = currentFor("fetch");
     return waits.fetch(execution, input, options);
   } catch (error) {
     return Promise.reject(error);
@@ -41,14 +58,14 @@ export function fetch(input, options) {
 
 /** @type {(callback: (...args: unknown[]) => void, ms?: number, ...args: unknown[]) => number} */
 export function setTimeout(callback, ms, ...args) {
-  const execution = currentFor("setTimeout()", "cx.after()");
+  const execution = currentFor("setTimeout");
   if (typeof callback !== "function") throw new TypeError("the first argument of setTimeout() must be a function");
   return waits.setTimeout(execution, () => callback(...args), ms);
 }
 
 /** Sets the timer of `AbortSignal.timeout`. @type {(abort: () => void, ms: number) => void} */
 export function setDeadline(abort, ms) {
-  const execution = currentFor("AbortSignal.timeout()", "cx.fetch(), with its timeoutMs");
+  const execution = currentFor("AbortSignal.timeout");
   waits.setDeadline(execution, abort, ms);
 }
 

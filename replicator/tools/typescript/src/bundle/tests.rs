@@ -68,6 +68,21 @@ impl Files {
         self.compile(|compilation| Bundle::collect(&self.root.join("app"), &self.root.join("app/app.ts"), compilation))
     }
 
+    /// Returns the build's warnings about globals, or its error, each without the advice.
+    fn check_globals(&self) -> Result<Vec<String>, Vec<String>> {
+        static ENGINE: LazyLock<Engine> = LazyLock::new(|| Engine::load().unwrap());
+        let (bundle, mut instance) = (self.collect().unwrap(), ENGINE.start_runtime(false).unwrap());
+        instance.evaluate(&bundle).unwrap();
+        let shorten = |text: &str| {
+            let heads = text.lines().filter_map(|line| line.split_once(" is").or(line.split_once(" works")));
+            let mut heads = Vec::from_iter(heads.map(|(head, _)| head.replace("node_modules/", "")));
+            heads.sort();
+            heads
+        };
+        let result = bundle.globals.check(&mut instance);
+        result.map(|warnings| shorten(&warnings.join("\n"))).map_err(|error| shorten(&error.to_string()))
+    }
+
     /// Returns the path in the project of the file that an import means, or the error.
     fn resolve(&self, specifier: &str, importer: &str, is_required: bool) -> String {
         let importer = self.root.join(importer);
@@ -279,14 +294,63 @@ fn page_gets_javascript_for_its_typescript() {
 }
 
 #[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn calls_that_wait_are_named_unless_the_service_has_workflows() {
-    let source = "import 'a'; export const own = (fetch) => fetch();\nfetch('');\nsetTimeout(own);";
-    let project = Files::new(&[("app/app.ts", source), ("node_modules/a/index.js", "fetch(process.env.NODE_ENV)")]);
-    let warnings = project.collect().unwrap().workflows.check().unwrap();
-    let places = Vec::from_iter(warnings.iter().map(|warning| warning.split_once(" throws").unwrap().0));
-    assert_eq!(places, ["app.ts:2: fetch()", "app.ts:3: setTimeout()"]);
+    let source = "import 'a'; export const own = (fetch) => fetch(), later = () => {\nfetch('');\n\
+        try { setTimeout(own); } catch {}\nAbortSignal.timeout(1); };";
+    let package = "module.exports = () => fetch(process.env.NODE_ENV)";
+    let project = Files::new(&[("app/app.ts", source), ("node_modules/a/index.js", package)]);
+    let expected = ["app.ts:2: fetch()", "app.ts:3: setTimeout()", "app.ts:4: AbortSignal.timeout()"];
+    assert_eq!(project.check_globals().unwrap(), expected);
     project.write("app/app.ts", format!("export {{ workflow }} from 'replicator/workflows'; {source}"));
-    assert!(project.collect().unwrap().workflows.check().unwrap().is_empty());
+    assert_eq!(project.check_globals(), Ok(vec![]));
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn undefined_global_in_own_typescript_fails_the_build_unless_it_is_guarded() {
+    let project = Files::new(&[("app/old.cjs", "exports.a = () => [module, global, require('./old.cjs'),\nself];")]);
+    let guarded = "import './old.cjs'; Object.assign(globalThis, { Polyfilled: 1, setTimeout() {} });
+        const hasBuffer = typeof Buffer === 'function'; enum E { A = 1, B = A }
+        export function a(process: Stream) { return [process, arguments, hasBuffer && Buffer, Polyfilled, E.B]; }
+        export const b = () => typeof window === 'object' && document.title, c = () => setTimeout(b);
+        export const d = () => [globalThis.Deno && Deno.pid, 'Bun' in globalThis && Bun.version, console.time()];";
+    project.write("app/app.ts", guarded);
+    assert_eq!(project.check_globals().unwrap(), ["app.ts:5: console.time()", "old.cjs:2: self"]);
+    let unguarded = "export class A { b() { return new WeakRef(this); } }\nexport default () => ({ process });";
+    project.write("app/app.ts", format!("{guarded}\n{unguarded}"));
+    assert_eq!(project.check_globals().unwrap_err(), ["app.ts:6: WeakRef", "app.ts:7: process"]);
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn missing_global_of_a_package_is_named_if_an_imported_function_reaches_it() {
+    let library = "import { open as start } from './open.js';
+        export const stream = () => async () => start(), timeout = () => setTimeout(stream);
+        export const unused = () => Buffer.from('');
+        export const careful = () => { try { Deno.pid; } catch {} return [process.env.NODE_ENV, unused]; };
+        export class Client { close() { Buffer.from(''); } }";
+    let project = Files::new(&[
+        ("node_modules/a/index.js", "export * from './library.js'; export { default as zip } from './zip.js';"),
+        ("node_modules/a/library.js", library),
+        (
+            "node_modules/a/open.js",
+            "class Pipe { constructor() { new TransformStream(); open(); } }\n\
+            function open() { return new Pipe(); } export { open };",
+        ),
+        ("node_modules/a/zip.js", "const zip = () => new CompressionStream(); export default zip;"),
+        (
+            "app/app.ts",
+            "import { Client, careful, stream, timeout } from 'a';\nimport * as all from 'a/index.js';\n\
+            export default () => [new Client(), careful(), stream, timeout(), all.zip()];",
+        ),
+    ]);
+    let expected = [
+        "app.ts:1: stream of a may throw at a/open.js:1: TransformStream",
+        "app.ts:1: timeout of a may throw at a/library.js:2: setTimeout()",
+        "app.ts:2: zip of a/index.js may throw at a/zip.js:1: CompressionStream",
+    ];
+    assert_eq!(project.check_globals().unwrap(), expected);
 }
 
 #[test]
@@ -317,7 +381,7 @@ fn clean_up_that_a_stopped_run_would_skip_is_refused_unless_it_is_marked() {
         "await a(); try { b(async () => await c()) } finally { free() }",
         "using lock = await a(); b()",
     ] {
-        assert_eq!(check(body), Ok(vec![]), "{body}");
+        assert_eq!(check(body), Ok(()), "{body}");
     }
 }
 
@@ -360,7 +424,7 @@ fn wait_for_in_a_combinator_is_rejected_unless_it_may_be_alone() {
         "await Promise.all(seats.map((seat) => book(seat).then(() => cx.undo(() => cx.waitFor(a)))))",
         "await Promise.all([queue.waitFor(a), queue.waitFor(b)])",
     ] {
-        assert_eq!(check("async (cx) =>", body), Ok(vec![]), "{body}");
+        assert_eq!(check("async (cx) =>", body), Ok(()), "{body}");
     }
 }
 

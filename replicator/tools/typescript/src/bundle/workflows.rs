@@ -20,8 +20,6 @@ pub(crate) struct Workflows {
     is_imported: bool,
     /// File and line of the first import of `workflow` from "replicator".
     outdated_import: Option<String>,
-    /// The author's calls of globals that work only in workflows, as `FILE:LINE: NAME()`.
-    waiting_calls: Vec<String>,
     /// An error message for each cleanup block, such as `finally`, that a stopped workflow run would skip.
     finalizers: String,
     /// An error message for each `cx.waitFor` that is visibly one of several waits.
@@ -36,7 +34,6 @@ impl Workflows {
                 self.outdated_import.get_or_insert_with(|| format!("{file}:{}", import.line));
             }
         }
-        self.waiting_calls.extend(script.waiting_calls.iter().map(|(call, line)| format!("{file}:{line}: {call}()")));
         for line in &script.raced_waits {
             let _ = writeln!(self.raced_waits, "{file}:{line}: cx.waitFor must be all that the run waits for");
         }
@@ -54,8 +51,8 @@ impl Workflows {
         self.is_imported.then_some(MODULE)
     }
 
-    /// Fails at code that can't work in a workflow run. Otherwise returns the lint warnings.
-    pub(crate) fn check(&self) -> Result<Vec<String>> {
+    /// Fails at code that can't work in a workflow run.
+    pub(crate) fn check(&self) -> Result<()> {
         if let Some(place) = &self.outdated_import {
             bail!("{place}: {OUTDATED}");
         }
@@ -73,10 +70,6 @@ impl Workflows {
              code always uses",
             self.raced_waits
         );
-        // Without workflows, these calls pass the type check but throw, and the author's `catch` would hide that.
-        let calls = self.waiting_calls.iter().filter(|_| !self.is_imported);
-        Ok(calls
-            .map(|call| format!("{call} throws, as only a workflow() can wait. Use cx.fetch() or cx.after()"))
-            .collect())
+        Ok(())
     }
 }
