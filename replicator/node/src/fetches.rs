@@ -1,6 +1,8 @@
 //! *Fetches* are HTTP requests that the cluster makes for the module. This component exposes the pending fetches, and
 //! logs their responses. `replicator-web` sends them.
 
+mod gate;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -9,12 +11,11 @@ use replicator_machine::{Command, FetchMark, Outcome, PendingFetches};
 use replicator_replication::ReplicaRole;
 use replicator_storage::{DiskLog, Log as _};
 use replicator_types::FetchId;
-use tokio::{
-    sync::{Mutex, MutexGuard, watch},
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::{sync::watch, time::timeout};
 use tokio_stream::wrappers::WatchStream;
 
+use self::gate::AttemptGate;
+pub use self::gate::AttemptGuard;
 use crate::{
     apply::ApplyHandle,
     clocks::Clocks,
@@ -27,8 +28,6 @@ use crate::{
 const LOG_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of `MarkFetch` entries that [`FetchQueue::release`] has in flight.
 const MARKS_AT_ONCE: usize = 256;
-/// Timeout of [`FetchQueue::drain`]. With the handover's own timeout, a shutdown takes less than a minute.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How long a chain's primary keeps sending fetches while it is sealed, that is, while it waits for the next
 /// configuration. After this timeout, it is probably partitioned, and another replica is the primary.
 const SEALED_MAX: Duration = Duration::from_secs(5);
@@ -40,13 +39,7 @@ pub struct FetchQueue {
     clocks: Arc<Clocks>,
     log: Arc<DiskLog>,
     is_primary: watch::Sender<bool>,
-    /// Has a receiver for each [`AttemptGuard`]. Locked during a planned handover, so that no attempt begins.
-    attempts: Mutex<watch::Sender<()>>,
-}
-
-/// Makes a planned handover wait for an attempt of an at-most-once fetch.
-pub struct AttemptGuard {
-    _receiver: watch::Receiver<()>,
+    pub(crate) gate: AttemptGate,
 }
 
 impl FetchQueue {
@@ -56,8 +49,8 @@ impl FetchQueue {
         clocks: Arc<Clocks>,
         log: Arc<DiskLog>,
     ) -> Arc<Self> {
-        let (is_primary, attempts) = (watch::Sender::new(false), Mutex::default());
-        Arc::new(Self { requests, applier, clocks, log, is_primary, attempts })
+        let (is_primary, gate) = (watch::Sender::new(false), AttemptGate::default());
+        Arc::new(Self { requests, applier, clocks, log, is_primary, gate })
     }
 
     /// Keeps `is_primary` up to date until the replication group shuts down.
@@ -70,6 +63,9 @@ impl FetchQueue {
                 let _ = timeout(SEALED_MAX, views.wait_for(|view| view.role != ReplicaRole::Candidate)).await;
             }
             let is_primary = views.borrow_and_update().role == ReplicaRole::Primary;
+            if is_primary && !*self.is_primary.borrow() {
+                self.gate.resume(); // A pause is left over from the handover that ended this node's last tenure.
+            }
             self.is_primary.send_replace(is_primary);
             if views.changed().await.is_err() {
                 return;
@@ -85,21 +81,7 @@ impl FetchQueue {
 
     /// Waits until an attempt of an at-most-once fetch may begin. Hold the guard until the attempt's result is logged.
     pub async fn begin_attempt(&self) -> AttemptGuard {
-        AttemptGuard { _receiver: self.attempts.lock().await.subscribe() }
-    }
-
-    /// Prepares a planned handover: waits for the at-most-once fetches in flight, which the next primary could only
-    /// fail. No further attempt begins until the returned guard is dropped. Returns `None` if another handover
-    /// holds its guard for longer than [`DRAIN_MAX`].
-    pub(crate) async fn drain(&self) -> Option<MutexGuard<'_, watch::Sender<()>>> {
-        let deadline = Instant::now() + DRAIN_MAX;
-        let attempts = timeout_at(deadline, self.attempts.lock()).await.ok()?;
-        if !attempts.is_closed() {
-            let count = attempts.receiver_count();
-            tracing::info!(count, "this node waits for the answers of other servers before its handover");
-            let _ = timeout_at(deadline, attempts.closed()).await;
-        }
-        Some(attempts)
+        self.gate.enter().await
     }
 
     #[must_use]

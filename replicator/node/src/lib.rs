@@ -161,7 +161,7 @@ impl Node {
     /// writes would stall until the other members detect the node's absence. Takes less than a minute.
     pub async fn hand_over_and_leave(&self) {
         if let Ok(running) = self.running() {
-            std::mem::forget(self.fetches.drain().await); // The pause lasts until the process ends.
+            self.fetches.gate.close().await;
             stewardship::stop(&self.identity, &running).await;
         }
     }

@@ -75,11 +75,8 @@ impl Host for StewardHost {
         tokio::spawn(async move { changes.record_automatic(cause, what).await });
     }
 
-    fn drain_for<'a>(&'a self, transfer: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let _paused = self.fetches.drain().await;
-            transfer.await;
-        })
+    fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.fetches.gate.drain())
     }
 }
 

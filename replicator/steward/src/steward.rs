@@ -105,6 +105,13 @@ impl Steward {
         Standing { lag: self.report().lag, passed_over: self.explain_passed_over() }
     }
 
+    /// Returns the primary if it is reachable, healthy and not stopping. A planned change lets only such a primary
+    /// finish its work in flight: an unhealthy primary may be unable to, and a stopping primary has already done so.
+    #[must_use]
+    pub fn fit_primary(&self) -> Option<DiskId> {
+        self.primary().map(|primary| primary.disk).filter(|disk| self.report_of(*disk).is_some_and(Report::is_fit))
+    }
+
     /// Returns true if a request is queued or running. The driver should then observe and poll more often.
     #[must_use]
     pub const fn is_busy(&self) -> bool {

@@ -7,14 +7,15 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use replicator_steward::{Change, ChangeResult, Effect, Event, Peer, Report, Situation, Steward, Tenure};
 use replicator_types::DiskId;
 use tokio::{
-    sync::{mpsc, oneshot},
-    time::{Instant, sleep, timeout},
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep},
 };
 
-use super::{Host, StewardHandle, to_answer};
+use super::{Host, StewardHandle, handover::run_drained, to_answer};
 use crate::{Member, Strategy, majority::MembersVersion};
 
 /// Maximum interval between two `Event::Observed`.
@@ -23,8 +24,6 @@ const PERIOD: Duration = Duration::from_millis(250);
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// Replaces [`PERIOD`] and [`REPORT_PERIOD`] while a change is waiting or running.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
-/// How long the host stays drained after a transfer has begun or failed, if further changes keep the steward busy.
-const DRAINED_MAX: Duration = Duration::from_secs(5);
 
 /// An event in the driver's queue. Timer ticks and changes of the group arrive separately.
 pub(super) enum Input {
@@ -32,6 +31,8 @@ pub(super) enum Input {
     Ask(Change, oneshot::Sender<ChangeResult>),
     /// A peer's request for this node's status report.
     Report(oneshot::Sender<Report>),
+    /// A peer's request for [`Host::drain`], and the channel that signals the drain's end.
+    Drain(oneshot::Sender<()>),
     /// The result of requesting a member's status report.
     Reported(DiskId, Peer),
     /// The result of the change that the steward has started.
@@ -52,8 +53,8 @@ pub(super) struct Driver {
     asked_at: BTreeMap<DiskId, Instant>,
     /// The members with a report RPC in flight.
     awaited: BTreeSet<DiskId>,
-    /// Keeps the host drained for the latest transfer. Dropped when the steward is idle, and so after the election.
-    drained: Option<oneshot::Sender<()>>,
+    /// The latest [`Steward::fit_primary`].
+    fit_primary: watch::Sender<Option<DiskId>>,
 }
 
 impl Driver {
@@ -68,7 +69,7 @@ impl Driver {
             next_number: 0,
             asked_at: BTreeMap::new(),
             awaited: BTreeSet::new(),
-            drained: None,
+            fit_primary: watch::Sender::default(),
         }
     }
 
@@ -86,9 +87,6 @@ impl Driver {
                 self.handle_input(input);
             }
             let (standing, is_busy) = (self.steward.standing(), self.steward.is_busy());
-            if !is_busy {
-                drop(self.drained.take());
-            }
             self.handle().standing.send_if_modified(|old| std::mem::replace(old, standing) != *old);
             self.ask_for_reports(if is_busy { BUSY_PERIOD } else { REPORT_PERIOD });
             tokio::select! {
@@ -132,6 +130,10 @@ impl Driver {
                 self.step(Event::Asked(self.next_number, change));
             }
             Input::Report(peer) => drop(peer.send(self.steward.report().clone())),
+            Input::Drain(peer) => {
+                let host = self.host.clone();
+                tokio::spawn(async move { host.drain().map(|()| peer.send(())).await });
+            }
             Input::Reported(disk, peer) => {
                 self.awaited.remove(&disk);
                 self.step(Event::Reported(disk, peer));
@@ -155,17 +157,23 @@ impl Driver {
     }
 
     fn step(&mut self, event: Event) {
-        for effect in self.steward.step(event) {
+        let effects = self.steward.step(event);
+        let primary = self.steward.fit_primary();
+        self.fit_primary.send_if_modified(|old| std::mem::replace(old, primary) != primary);
+        for effect in effects {
             let (strategy, version) = (self.strategy.clone(), self.members.1);
             match effect {
                 Effect::ChangeMembers(change) => {
                     self.start(async move { to_answer(strategy.group().change_members(change, version).await) });
                 }
-                Effect::Transfer(to) => self.start_transfer(to),
+                Effect::Transfer(to) => {
+                    self.start_handover(primary, async move { to_answer(strategy.transfer(to).await) });
+                }
                 Effect::Resign(to) => self.start(async move { to_answer(strategy.group().transfer(to).await) }),
                 Effect::LeaveChain => self.start(async move { to_answer(strategy.leave_chain().await) }),
                 Effect::RemoveFromChain(disk) => {
-                    self.start(async move { to_answer(strategy.remove_from_chain(disk).await) });
+                    let removal = async move { to_answer(strategy.remove_from_chain(disk).await) };
+                    self.start_handover(primary.filter(|primary| *primary == disk), removal);
                 }
                 Effect::AppendCanary => drop(tokio::spawn(async move { strategy.group().append_blank().await })),
                 Effect::Answer(number, answer) => {
@@ -181,22 +189,19 @@ impl Driver {
         }
     }
 
-    /// Like [`Self::start`] for a transfer of the primary role to `to`, but first [drains the host](Host::drain_for).
-    fn start_transfer(&mut self, to: DiskId) {
-        let (strategy, report) = (self.strategy.clone(), self.steward.report());
-        let transfer = async move { to_answer(strategy.transfer(to).await) };
-        // A stopping host is drained already. An unfit host may be unable to finish its work, and delays clients.
-        if report.is_stopping || report.lag.is_some() || !report.condition.is_sound || !report.condition.has_room {
-            return self.start(transfer);
-        }
-        let (host, inputs) = (self.host.clone(), self.handle().inputs.clone());
-        let (drained, idle) = oneshot::channel();
-        self.drained = Some(drained);
-        let until_idle = async move {
-            let _ = inputs.send(Input::Ended(transfer.await)); // Fails if the driver has ended.
-            let _ = timeout(DRAINED_MAX, idle).await; // `idle` ends when `drained` is dropped.
+    /// Like [`Self::start`], but first [drains](Host::drain) `replaced`: the fit primary, if `change` replaces it. In
+    /// chain mode, that primary may be another node.
+    fn start_handover(&self, replaced: Option<DiskId>, change: impl Future<Output = ChangeResult> + Send + 'static) {
+        let Some(primary) = self.members.0.iter().find(|member| Some(member.disk) == replaced).cloned() else {
+            return self.start(change);
         };
-        tokio::spawn(async move { host.drain_for(Box::pin(until_idle)).await });
+        let (host, links, mut fit) = (self.host.clone(), self.handle().links.clone(), self.fit_primary.subscribe());
+        self.start(async move {
+            let is_local = primary.disk == links.envelope.from;
+            let drain = || if is_local { host.drain() } else { links.drain(&primary).boxed() };
+            let failed = fit.wait_for(|fit| *fit != replaced).map(drop);
+            run_drained(drain, failed, change).await
+        });
     }
 
     /// Spawns `change`, and reports its result to the steward as [`Input::Ended`].

@@ -6,6 +6,7 @@
 //! leader, `ask` forwards the change, and the leader's steward responds once the change is committed or rejected.
 
 mod driver;
+mod handover;
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -27,6 +28,7 @@ use tokio::{
 };
 
 use self::driver::{Driver, Input};
+pub use self::handover::{DRAIN_MAX, DRAINED_FOR};
 use crate::{
     ChangeError, Member, PeerMessageError, ReplicaRole, Strategy,
     transport::{Envelope, Frame, Join, JoinAnswer, Peers, TransportError},
@@ -53,20 +55,23 @@ pub trait Host: Send + Sync + 'static {
     /// Records an automatic change for `replicator log changes`. `what` begins with a verb.
     fn record(&self, cause: String, what: String);
 
-    /// Finishes the work in flight that the next primary couldn't take over, and then runs `transfer`. Begins no such
-    /// work until `transfer` has ended.
-    fn drain_for<'a>(&'a self, transfer: BoxFuture<'a, ()>) -> BoxFuture<'a, ()> {
-        transfer
+    /// Waits up to [`DRAIN_MAX`] for the work in flight that the next primary couldn't take over. The node begins no
+    /// such work from the call until [`DRAINED_FOR`] after its return, unless it becomes the primary anew.
+    fn drain(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 }
 
-/// An RPC between stewards.
+/// An RPC between stewards. New variants must be added last.
 #[derive(Debug, Serialize, Deserialize)]
 enum StewardQuestion {
     /// Requests the receiver's status. Response: [`Report`].
     Report,
     /// Requests a change, which the receiver doesn't forward. Response: [`ChangeResult`].
     Change(Change),
+    /// Requests [`Host::drain`] from the primary, which the sender is about to replace. Response: `()`, when the drain
+    /// has ended. Release 0.8 rejects this RPC as malformed.
+    Drain,
 }
 
 impl Format for StewardQuestion {
@@ -99,6 +104,13 @@ impl StewardLinks {
     async fn get_report(&self, member: &Member) -> Peer {
         let report = self.ask::<Report>(member, &StewardQuestion::Report, REPORT_MAX).await;
         report.map_or(Peer::Silent, Peer::Reported)
+    }
+
+    /// Runs [`Host::drain`] on `primary`. Ignores a failure, because an unreachable primary must be replaceable too.
+    async fn drain(&self, primary: &Member) {
+        if let Err(error) = self.ask::<()>(primary, &StewardQuestion::Drain, DRAIN_MAX + REPORT_MAX).await {
+            tracing::debug!(%error, primary = primary.node, "the primary wasn't drained before its handover");
+        }
     }
 }
 
@@ -140,11 +152,17 @@ impl StewardHandle {
 
     /// Handles an RPC from another node's steward.
     pub(crate) async fn on_question(&self, question: &[u8]) -> Result<Frame, PeerMessageError> {
+        let stopped = |_| PeerMessageError::Stopped("the steward has ended".into());
         match codec::decode(question)? {
             StewardQuestion::Report => {
                 let (report, reported) = oneshot::channel();
                 let _ = self.inputs.send(Input::Report(report)); // Then `reported` fails too.
-                reported.await.map(Frame::new).map_err(|_| PeerMessageError::Stopped("the steward has ended".into()))
+                reported.await.map(Frame::new).map_err(stopped)
+            }
+            StewardQuestion::Drain => {
+                let (done, drained) = oneshot::channel();
+                let _ = self.inputs.send(Input::Drain(done)); // Then `drained` fails too.
+                drained.await.map(Frame::new).map_err(stopped)
             }
             StewardQuestion::Change(Change::Stop) => Err(PeerMessageError::Malformed("a stop of another node".into())),
             StewardQuestion::Change(change) => Ok(Frame::new(self.ask_here(change).await)),

@@ -124,8 +124,9 @@ fn planned_handover_waits_for_the_answer_to_a_mail() {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (host, secret) = (listener.local_addr()?, s.file("mail.key", SECRET)?);
         let settings = format!("[[fetch_host]]\nhost = \"{host}\"\nsecret_files = {{ mail = {secret:?} }}\n");
-        for way in ["transfer", "remove", "stop"] {
-            let mut cluster = s.prepare_with(3, 0, &settings).await?;
+        let ways = ["transfer", "remove", "stop"];
+        for (mode, way) in ["majority", "chain"].into_iter().flat_map(|mode| ways.map(|way| (mode, way))) {
+            let mut cluster = s.prepare_with(3, 0, &format!("mode = \"{mode}\"\n{settings}")).await?;
             cluster.start_all().await?;
             cluster.init(&module("mailer"), &[]).await?;
             cluster.wait_all_serve().await?;
@@ -148,10 +149,10 @@ fn planned_handover_waits_for_the_answer_to_a_mail() {
                     _ => cluster.replicator(&["member", way, &name]).await?.exits(0).map(drop),
                 }
             };
-            tokio::try_join!(hand_over, answer)?;
+            tokio::try_join!(hand_over, answer).with_context(|| format!("{way} in {mode} mode"))?;
             let answered = cluster.replicator(&["query", "answered"]).await?.exits(0)?.json()?;
             let failed = cluster.replicator(&["query", "failed"]).await?.exits(0)?.json()?;
-            ensure!(answered == 1 && failed == json!({}), "{way}: {answered} have an answer, and {failed} have failed");
+            ensure!(answered == 1 && failed == json!({}), "{mode}, {way}: {answered} answered, {failed} failed");
         }
         Ok(())
     });
