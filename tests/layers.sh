@@ -16,7 +16,6 @@ without() { # without CRATE BANNED...: checks that the crate doesn't depend on t
   done
 }
 without replicator-types tokio tonic prost wasmtime openraft
-without replicator-routes tokio tonic prost wasmtime
 without replicator-chain tokio tonic prost wasmtime openraft replicator-machine replicator-storage
 without replicator-steward tokio tonic prost wasmtime openraft replicator-storage replicator-environment
 without replicator-scheduler tokio tonic prost wasmtime openraft rustix replicator-environment
@@ -29,10 +28,9 @@ without replicator-client wasmtime openraft replicator-machine replicator-storag
 without chat wasmtime openraft replicator-machine replicator-storage replicator
 without statemachine tokio tonic wasmtime prost sha2 # no dependencies: `module new` copies this crate
 without chat-module tokio tonic wasmtime
-# The host shares code with modules only by the crate `statemachine-wire`. The crate `routes` still compiles the guest's
-# side of routes.
+# The host shares code with modules only by the crate `statemachine-wire`.
 without replicator statemachine service service-macros chat-module
-if git grep -nE '#\[path = ".*statemachine/|include!\(.*statemachine/' -- 'replicator/*.rs' ':!replicator/routes/src/lib.rs' ||
+if git grep -nE '#\[path = ".*statemachine/|include!\(.*statemachine/' -- 'replicator/*.rs' ||
   git ls-files --stage replicator statemachine | grep '^120000'; then
   echo "layers: share code by statemachine/wire, and not by #[path], include! or a symlink"
   failed=1

@@ -377,29 +377,43 @@ declare module "replicator" {
     options?: { unsigned?: boolean },
   ): Webhook;
 
-  /** The `cx` of a route. In a GET or HEAD, the functions that change something throw. */
-  export interface RouteContext extends Context {
-    /** Returns an Argon2id hash to store. `password` must be the unchanged value of a field among `passwords`. */
-    hashPassword(password: string): string;
-    /** Compares a field among `passwords` with a result of `hashPassword`. */
-    checkPassword(password: string, hash: string): boolean;
-    /** Returns the stand-in of a new secret token. Store it, and put it into the response, where it becomes the token. */
-    newToken(): string;
-    /** Keeps the request's changes even if the response has a status from 400 on. */
-    keepChanges(): void;
+  /**
+   * The `cx` of a route's handler. The handler runs again from its start after each hash and after its request, with the
+   * same random numbers.
+   */
+  export interface RouteContext extends Pick<QueryContext, "user" | "visitor" | "accounts" | "findRun"> {
+    /** The caller's IP address, if the node knows it. */
+    readonly address: string | null;
+    /** Returns a new id that nobody can guess: 32 hexadecimal digits. */
+    id(): string;
+    /**
+     * Calls one of the `methods` of `routes`: any queries, and one request, unless the verb is GET or HEAD. The request
+     * and the queries before it are one transaction, and only their arguments are logged. A refusal is thrown.
+     *
+     * `scope` names the owner of the `Idempotency-Key`, for a caller whom only the service knows.
+     */
+    call<A, R>(
+      method: Method<"request" | "query", A, R>,
+      args: NoInfer<A>,
+      options?: { scope?: string | number },
+    ): Promise<R>;
+    /** Returns an Argon2id hash with a new salt, to store. */
+    hashPassword(password: string): Promise<string>;
+    /** Compares a password with a result of `hashPassword`, or with a hash from another site. */
+    checkPassword(password: string, hash: string): Promise<boolean>;
+    /** Returns a new secret token for the client, and its hash to store. */
+    newToken(): { token: string; hash: string };
+    /** Returns the hash by which to look up a client's token. */
+    hashToken(token: string): string;
   }
 
   export interface Routes {
     /** Prefixes such as `/api`. Each request to one of them, or below it, goes to `fetch`. */
     paths: string[];
-    /** GET and HEAD are queries. Each other request is a transaction, which a status from 400 on undoes. */
+    /** Runs on one node, sees the real request, and is never logged. It changes data by `cx.call`. */
     fetch: (request: Request, cx: RouteContext) => Response | Promise<Response>;
-    /** Names of parameters and fields. `fetch` gets random letters in place of their values. */
-    passwords?: string[];
-    /** Names of headers, cookies, parameters and fields. `fetch` gets a hash of each. Default: `["authorization"]`. */
-    tokens?: string[];
-    /** Names of the other cookies that `fetch` gets. They are logged, apart from the tokens of `newToken`. */
-    cookies?: string[];
+    /** The requests and queries that `fetch` can call, and clients can't. */
+    methods: Methods;
     /** Prefixes that take only requests with a signature, which the nodes check by a `[[webhook]]` with this `path`. */
     signed?: string[];
   }

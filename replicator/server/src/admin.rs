@@ -4,6 +4,7 @@ mod change_list;
 mod limits;
 mod log;
 mod members;
+mod module_checks;
 mod module_lines;
 mod operator_change;
 
@@ -25,7 +26,7 @@ use replicator_proto::replicator::v1::{self as pb, admin_service_server::AdminSe
 use replicator_replication::{Member, Placement, steward::Change};
 use replicator_storage::ChangeList;
 use replicator_storage::ImagePiece;
-use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, ModuleHash, User};
+use replicator_types::{ClusterId, DiskId, FetchId, LogIndex, User};
 use replicator_web::{fetches::ListedFetch, http::Application};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -89,33 +90,6 @@ impl AdminApi {
         Box::pin(OperatorChange::begin(&self.node, call(request, ChangeList::Cluster, what)))
     }
 
-    /// Fails if a `[[webhook]]` table of this node demands a signature for something that `module` would run unsigned.
-    /// Passes if the module can't be read, which its activation reports.
-    async fn check_signatures(&self, module: ModuleHash) -> Result<(), Status> {
-        let tables = &self.node.config().access.webhooks;
-        if tables.is_empty() {
-            return Ok(());
-        }
-        let described = self.application.description(&self.node, module).await.ok();
-        described.and_then(|described| described.find_undeclared(tables)).map_or(Ok(()), |why| Err(refused(why)))
-    }
-
-    /// Fails if `module` decides about the providers' tokens, while a node may run a program that never asks it. Passes
-    /// if the module can't be read, which its activation reports.
-    async fn check_token_admission(&self, module: ModuleHash) -> Result<(), Status> {
-        /// The feature level of the first release whose nodes pass tokens to the module.
-        const LEVEL: u8 = 7;
-        let admits_tokens = !self.node.config().access.logins.is_empty()
-            && self.application.description(&self.node, module).await.is_ok_and(|described| described.admits_tokens());
-        match admits_tokens && self.node.modules.wait_for_level(LEVEL).await < LEVEL {
-            true => Err(refused(format!(
-                "the module's `loggedIn` or #[logged_in] needs feature level {LEVEL}, because nodes of 0.8 let tokens \
-                 pass it by. Upgrade all nodes, and end a hold with `replicator upgrade --finish`. Nothing was done"
-            ))),
-            false => Ok(()),
-        }
-    }
-
     /// Completes the audit record of a module activation, and converts the result to the response.
     async fn end_activation(
         &self,
@@ -143,7 +117,8 @@ impl AdminService for AdminApi {
         let mut faults =
             Vec::from_iter(self.fetches.describe_problem().into_iter().chain(self.slots.describe_problem()));
         if let Some(module) = self.node.status().applied.active_module() {
-            faults.extend(self.check_signatures(module).await.err().map(|error| error.message().to_owned()));
+            let failed = [self.check_signatures(module).await, self.check_routes(module).await];
+            faults.extend(failed.into_iter().filter_map(Result::err).map(|error| error.message().to_owned()));
         }
         let mut response = status::status(&self.node, state_hash, faults).await?;
         if let Some(divergence) = &mut response.divergence
@@ -210,8 +185,7 @@ impl AdminService for AdminApi {
         let deadline = deadline(&request);
         let module = modules::hash(&request.get_ref().sha256, "sha256")?;
         let expected = modules::hash_if_any(&request.get_ref().expected_sha256, "expected_sha256")?;
-        self.check_signatures(module).await?;
-        self.check_token_admission(module).await?;
+        self.check_activation(module).await?;
         let change = self.change(&request, format!("activate module {}", short(&module.0))).await;
         self.end_activation(change, self.node.modules.activate(module, expected, deadline).await).await
     }
@@ -408,6 +382,7 @@ impl AdminService for AdminApi {
             limits: limits::for_founding(given.limits),
         };
         self.check_signatures(founding.module).await?;
+        self.check_routes(founding.module).await?;
         let names: Vec<&str> = founding.members.iter().map(|member| member.node.as_str()).collect();
         let change = self.change(&request, format!("create the cluster of {}", names.join(", "))).await;
         let index = match self.node.found_cluster(founding).await {

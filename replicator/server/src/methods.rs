@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use replicator_node::{MethodLabels, Node};
-use replicator_web::route_wire;
+use statemachine_wire::http::{self as wire, CALL_FIELD, RUN_PREFIX};
 
 use crate::http::Application;
 
@@ -20,8 +20,10 @@ pub(super) async fn label_methods(node: Arc<Node>, application: Application) {
         let described = application.description(&node, module).await.ok();
         let interface = described.as_ref().and_then(|described| described.interface.as_ref());
         let names = interface.iter().flat_map(|interface| &interface.methods).map(|method| method.name.clone());
-        let routes = interface.and_then(|interface| interface.routes.as_ref()).map(|_| "$routes".to_owned());
-        node.requests.label_methods(labels_of(names.chain(routes).collect()));
+        let of_routes = interface.and_then(|interface| interface.http.as_ref()).map(|routes| routes.methods.clone());
+        let has_http = interface.is_some_and(|interface| interface.http.is_some() || interface.routes.is_some());
+        let names = names.chain(of_routes.unwrap_or_default()).chain(has_http.then(|| wire::METHOD.to_owned()));
+        node.requests.label_methods(labels_of(names.collect()));
     }
 }
 
@@ -43,18 +45,22 @@ fn find_method(names: &[String], request: &[u8]) -> Option<usize> {
 /// Returns the name of the method that `request` calls. It doesn't consult the module's interface, which a node reads
 /// only after the swap, so that all replicas agree on the name.
 pub(super) fn name_method(request: &[u8]) -> Option<String> {
-    let webhook = route_wire::decode_request(request).and_then(|(head, _)| head.webhook);
+    let webhook = wire::decode_request(request).and_then(|(head, _)| head.webhook);
     // The timer of a workflow's step is called `$run:WORKFLOW`.
     let to_name = |key: &[u8]| String::from_utf8_lossy(key.strip_prefix(b"$run:").unwrap_or(key)).into();
-    let name = webhook.or_else(|| find_key(request, |key| (key != b"$once").then(|| to_name(key))));
+    let name = webhook
+        .or_else(|| find_key(request, |key| (key != b"$once" && key != CALL_FIELD.as_bytes()).then(|| to_name(key))));
     let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
     name.filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_name_char))
 }
 
 /// Returns the first result of `find` for the keys of `request`. A request is JSON or MessagePack: the method's name,
 /// or an object with that name as a key (docs/reference/guest-abi.md). Only string-valued fields, such as `$once`, may
-/// precede that key, so the arguments are never parsed.
+/// precede that key, so the arguments are never parsed. A run of a route's handler counts as the method `$routes`.
 fn find_key<T>(request: &[u8], find: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    if request.starts_with(RUN_PREFIX) {
+        return find(wire::METHOD.as_bytes());
+    }
     let (is_packed, mut rest) = match request.split_first()? {
         (0x80..=0x8f, members) => (true, members), // A short map of MessagePack.
         (first, _) => (!first.is_ascii(), after(b'{', request).unwrap_or(request)),
@@ -77,6 +83,7 @@ fn split_packed_string(packed: &[u8]) -> Option<(&[u8], &[u8])> {
         [head @ 0xa0..=0xbf, rest @ ..] => rest.split_at_checked((head - 0xa0).into()),
         [0xd9, bytes, rest @ ..] => rest.split_at_checked((*bytes).into()),
         [0xda, high, low, rest @ ..] => rest.split_at_checked(u16::from_be_bytes([*high, *low]).into()),
+        [0xdb, a, b, c, d, rest @ ..] => rest.split_at_checked(u32::from_be_bytes([*a, *b, *c, *d]) as usize),
         _ => None,
     }
 }

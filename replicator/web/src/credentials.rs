@@ -201,7 +201,7 @@ fn bearer_secret(authorization: &HeaderValue) -> Option<&str> {
 }
 
 fn has_node_cookie(part: &[u8]) -> bool {
-    replicator_routes::wire::has_node_cookie(&String::from_utf8_lossy(part))
+    statemachine_wire::http::has_node_cookie(&String::from_utf8_lossy(part))
 }
 
 /// Splits a `Cookie` header at its semicolons.

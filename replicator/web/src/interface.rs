@@ -4,9 +4,13 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use anyhow::{Context as _, anyhow, bail};
-use replicator_routes::wire::RouteSettings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use statemachine_wire::http::RouteSettings;
+
+/// Why nodes don't serve [outdated routes](Interface::has_outdated_routes), and the remedy.
+pub const OUTDATED_ROUTES: &str = "the module's routes were built with 0.8, and would log whole requests, so this release \
+    doesn't serve them: rebuild the module. See \"Routes\" in the changelog";
 
 /// A module's description of its methods, events and types.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -24,9 +28,12 @@ pub struct Interface {
     /// The methods that receive raw HTTP requests. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookMethod>,
-    /// Present if the module takes HTTP requests by the method `$routes`, for its routes and its webhooks.
+    /// Present if the module takes its webhooks by the method `$routes`. Only a module of 0.8 has paths here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub routes: Option<RouteSettings>,
+    /// The settings of the module's routes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<RouteSettings>,
     /// The name of the method that receives a user's profile at login. Not included in `methods`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logged_in: Option<String>,
@@ -117,6 +124,12 @@ pub struct EventType {
 }
 
 impl Interface {
+    /// Whether the module has routes in the form of 0.8, which only nodes of 0.8 serve.
+    #[must_use]
+    pub fn has_outdated_routes(&self) -> bool {
+        self.routes.as_ref().is_some_and(|routes| !routes.paths.is_empty())
+    }
+
     /// Compiles `module` and reads its interface. Returns None if the module has no interface.
     ///
     /// # Errors

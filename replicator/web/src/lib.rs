@@ -9,10 +9,9 @@ pub mod http;
 pub mod interface;
 pub mod origins;
 pub mod page;
+pub mod passwords;
 mod site;
 pub mod users;
-
-pub use replicator_routes::wire as route_wire;
 
 use replicator_calls::{
     CLIENT_MESSAGE_BYTES_MAX, DEADLINE, DEADLINE_MAX, access, errors, faults::Audience, live, memory, query, subscribe,

@@ -100,6 +100,8 @@ pub use output::{Output, TopicId};
 pub use parts::{changed, depends_on};
 pub use piped::{Piped, RecordReader};
 pub use refusing::refuse;
+#[doc(hidden)]
+pub use sha256::sha256;
 pub use shown::Shown;
 
 /// Tells the host that `bytes` of the allocated memory are free for new data, such as a database's free pages. They

@@ -56,6 +56,13 @@ pub struct Output {
 }
 
 impl Output {
+    /// Creates an output that no host reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn detached() -> Self {
+        Self::new()
+    }
+
     pub(crate) const fn new() -> Self {
         Self { list: Vec::new(), reply: Reply::Forbidden }
     }

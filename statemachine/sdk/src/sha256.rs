@@ -19,7 +19,8 @@ const INITIAL: [u32; 8] =
 const BLOCK_BYTES: usize = 64;
 
 /// Returns the SHA-256 of `bytes`.
-pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
+#[must_use]
+pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut state = INITIAL;
     let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
     blocks.iter().for_each(|block| compress(&mut state, block));

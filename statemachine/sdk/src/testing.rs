@@ -276,6 +276,12 @@ impl<M: StateMachine> Harness<M> {
         self.time_us += microseconds;
     }
 
+    /// Returns the time of the last log entry, in microseconds since 1970.
+    #[must_use]
+    pub const fn time_us(&self) -> i64 {
+        self.time_us
+    }
+
     /// Opens a session, whose id is in the outcome. The ids are the same in every run.
     pub fn connect(&mut self) -> Outcome {
         self.opened += 1;

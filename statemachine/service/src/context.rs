@@ -1,6 +1,6 @@
 //! The context of a call: the caller, the time, random numbers, timers and events.
 
-use std::{cell::Cell, collections::VecDeque, time::Duration};
+use std::{cell::Cell, collections::VecDeque, rc::Rc, time::Duration};
 
 pub(crate) use base16ct::lower::encode_string as hex;
 use rand::{Rng, SeedableRng as _, rngs::ChaCha12Rng};
@@ -8,10 +8,10 @@ use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use statemachine::{Kind, Output, SessionId, TopicId};
 
 use crate::{
-    Time, User,
+    HttpRequest, Time, User,
     fetch::Message,
-    http::call::HttpCall,
-    once::{Keyed, StoredAnswers},
+    http::Run,
+    once::{Keyed, Sender, StoredAnswers},
     timers::{Origin, TimerId, TimerRun, Timers, Trigger},
 };
 
@@ -44,12 +44,12 @@ pub struct Context<'a> {
     pub(crate) visitor: Option<User>,
     /// The idempotency key under which the response will be stored.
     pub(crate) keyed: Option<Keyed>,
-    /// The response to store under the idempotency key, if a retry must not get `answer`.
-    pub(crate) stored_answer: Option<Vec<u8>>,
-    /// None unless the call is an HTTP request to a route or a webhook.
-    pub(crate) http: Option<Box<HttpCall>>,
-    /// Whether the call has changed a timer, or emitted an event.
-    pub(crate) has_effects: bool,
+    /// The request to a webhook that a node has sent as `$routes`. It is empty once its method has taken it.
+    pub(crate) webhook: Option<Box<HttpRequest>>,
+    /// Set if this is the context of a route's handler.
+    pub(crate) handler: Option<Rc<Run>>,
+    /// True if a route's handler has made this call, which may therefore reach the routes' own methods.
+    pub(crate) is_from_handler: bool,
     /// Number of the running timer, from 1. 0 if this call isn't a timer.
     pub(crate) timer: u64,
     /// How often the running timer has failed.
@@ -134,9 +134,9 @@ impl<'a> Context<'a> {
             user,
             visitor: None,
             keyed,
-            stored_answer: None,
-            http: None,
-            has_effects: false,
+            webhook: None,
+            handler: None,
+            is_from_handler: false,
             timer: 0,
             timer_failures: 0,
             fetched,
@@ -201,6 +201,9 @@ impl<'a> Context<'a> {
     pub fn random(&mut self) -> &mut impl Rng {
         let (entry, timer, is_query) = (self.entry, self.timer, self.framework.is_none());
         self.random.get_or_insert_with(|| {
+            if let Some(run) = &self.handler {
+                return ChaCha12Rng::from_seed(run.draw());
+            }
             let mut seed = [0; 32];
             seed[..16].copy_from_slice(&entry.seed);
             if !is_query {
@@ -211,11 +214,29 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Seeds the random numbers of a route's query with a text that the node has drawn.
-    pub(crate) fn seed_query(&mut self, text: &str) {
-        let mut seed = [0; 32];
-        seed.iter_mut().zip(text.bytes()).for_each(|(byte, drawn)| *byte = drawn);
-        self.random = Some(ChaCha12Rng::from_seed(seed));
+    /// Whether a route's handler has made this call.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_from_handler(&self) -> bool {
+        self.is_from_handler
+    }
+
+    /// Looks up the idempotency `key` of the request `call`. Returns true if the call was executed already, and then
+    /// responds as at that time. Otherwise the response will be stored. A query ignores its key.
+    pub(crate) fn replay(
+        &mut self,
+        key: &str,
+        login: Option<&User>,
+        scope: Option<&str>,
+        call: &[u8],
+    ) -> Result<bool, String> {
+        let Some(framework) = &self.framework else { return Ok(false) };
+        let sender = Sender { login, user: self.user.as_ref(), scope };
+        match framework.once.begin(key, sender, call, self.entry.time_us)? {
+            Ok(answer) => self.answer = answer.into_owned(),
+            Err(keyed) => self.keyed = Some(keyed),
+        }
+        Ok(self.keyed.is_none())
     }
 
     /// Whether nobody can predict the call's random numbers. False in queries, except in routes: watchers share
@@ -223,13 +244,13 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn has_entropy(&self) -> bool {
-        self.framework.is_some() || self.http.is_some()
+        self.framework.is_some() || self.handler.is_some()
     }
 
     /// Returns a new random id that nobody can guess: 32 hexadecimal digits.
     ///
     /// # Panics
-    /// In a query other than a route. Several queries could get the same ids.
+    /// In a query. Several queries could get the same ids.
     #[track_caller]
     pub fn id(&mut self) -> String {
         assert!(self.has_entropy(), "a query can't create an id: other queries could get the same one");
@@ -373,7 +394,6 @@ impl<'a> Context<'a> {
 
     #[track_caller]
     fn timers(&mut self) -> &mut Timers {
-        self.has_effects = true;
         &mut self.framework.as_mut().expect("a query can't set or cancel timers").timers
     }
 
@@ -387,8 +407,7 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn emit_json(&mut self, topic: &str, event: &str) {
         let topic = self.framework.as_mut().map_or_else(|| TopicId::of_name(topic), |state| state.topics.id(topic));
-        self.has_effects = true;
-        self.output.push_to_topic(topic, event.as_bytes());
+        self.output_for_events().push_to_topic(topic, event.as_bytes());
     }
 
     /// Returns the time of the log entry. Unlike [`Context::now_ms`], it doesn't make a live query depend on the time.
@@ -400,8 +419,14 @@ impl<'a> Context<'a> {
 
     /// Sends an event to one client. Serde can't encode a [`SessionId`], so keep its bytes `session.0` in the state.
     pub fn emit_to<E: Event>(&mut self, session: SessionId, event: &E) {
-        self.has_effects = true;
-        self.output.push(session, json(&One(E::NAME, event)).as_bytes());
+        self.output_for_events().push(session, json(&One(E::NAME, event)).as_bytes());
+    }
+
+    fn output_for_events(&mut self) -> &mut Output {
+        // Such a query is evaluated any number of times, and its output is dropped.
+        let is_repeated = self.is_from_handler && self.framework.is_none();
+        assert!(!is_repeated, "a query that a route's handler calls can't emit events: use a request");
+        self.output
     }
 
     /// Writes a line for `replicator logs`, also if the call is later undone. The macros of the crate `log` do the

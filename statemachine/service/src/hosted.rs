@@ -5,6 +5,7 @@ use statemachine::{Context as Entry, Output, Piped, RecordReader, StateMachine, 
 use crate::{
     Context, Interface, Saved, Service, Tables, User,
     context::{FrameworkState, One, invalid, json},
+    http,
     requests::{self, Target},
     saved::StateWriter,
     timers::{OPERATOR, TimerId, TimerMethods, TimerRun},
@@ -72,6 +73,14 @@ fn configure<S: Service>(mut state: S, config: &[u8]) -> Result<S, String> {
     Ok(state)
 }
 
+/// Declares that the current query hasn't read the log's time so far. Under WASI, a method can read the clock without
+/// `Context`, so its use of the time can't be tracked.
+fn track_time() {
+    if cfg!(not(target_os = "wasi")) {
+        statemachine::parts::track_time();
+    }
+}
+
 /// Truncates a timer's encoded call to `DESCRIPTION_BYTES_MAX`.
 fn describe(call: &str) -> &str {
     &call[..call.floor_char_boundary(DESCRIPTION_BYTES_MAX)]
@@ -124,11 +133,15 @@ impl<S: Service> Hosted<S> {
         let scope = self.tables.enter(entry);
         let mut cx = Context::new(entry, output, Some(&mut self.framework));
         cx.identify(&self.state, entry.user().map(User::from));
-        match requests::call(Target::Request(&mut self.state), &mut cx, request) {
+        let called = match request.starts_with(http::call::PREFIX) {
+            true => http::call::execute(&mut self.state, &mut cx, request),
+            false => requests::call(Target::Request(&mut self.state), &mut cx, request),
+        };
+        match called {
             _ if cx.is_refused => return cx.output.reply(&cx.answer),
             Ok(()) => {
                 cx.output.reply(&cx.answer);
-                let (keyed, answer) = (cx.keyed, cx.stored_answer.unwrap_or(cx.answer));
+                let (keyed, answer) = (cx.keyed, cx.answer);
                 let keyed = keyed.map(|keyed| keyed.follow_login(|login| self.state.user_of(login)));
                 self.framework.once.end(keyed, &answer, entry.time_us, entry.seed);
             }
@@ -155,7 +168,7 @@ impl<S: Service> StateMachine for Hosted<S> {
 
     fn init(config: &[u8]) -> Result<Self, String> {
         crate::logger::install();
-        S::routes().map_or(Ok(()), |routes| routes.check())?;
+        S::route_settings().map_or(Ok(()), |routes| routes.check())?;
         S::check_arguments()?;
         // A new cluster gets the time only in a second attempt, so ask for it before the costly part.
         let mut framework = FrameworkState::default();
@@ -177,15 +190,17 @@ impl<S: Service> StateMachine for Hosted<S> {
     }
 
     fn query(&self, entry: &Entry, request: &[u8], output: &mut Output) {
-        // Under WASI, a method can read the clock without `Context`, so its use of the time can't be tracked.
-        if cfg!(not(target_os = "wasi")) {
-            statemachine::parts::track_time();
-        }
+        track_time();
         if S::TIMERS && entry.user() == Some(OPERATOR) {
             return output.reply(self.framework.timers.query(request, S::timer_methods(), S::convert_timer).as_bytes());
         }
         if self.tables.answer_operator(entry, request, output) {
             return;
+        }
+        if request.starts_with(http::wire::RUN_PREFIX) {
+            let answer = http::run::answer(&self.state, &self.tables, entry, request);
+            track_time(); // A handler has the node's time, so a stale time of the log doesn't matter.
+            return output.reply(&answer.unwrap_or_else(|why| json(&One("invalid", &why)).into()));
         }
         let _scope = self.tables.enter_query(entry);
         let mut cx = Context::new(entry, output, None);

@@ -1,15 +1,15 @@
 //! HTTP requests to routes and webhooks. Authors use the types that the crate's root exports.
 //!
-//! `call` is the module's side. `exchange`, `stand_ins` and `fields` are the host's side, which nodes and the test
-//! harness share. `wire` and `form` serve both sides.
+//! A webhook is one logged call (`webhook`). A route's handler runs in a query (`run`), and changes data by a request
+//! that repeats the handler's queries (`call`). `route` is the handler's API in Rust.
 
 pub(crate) mod call;
-#[cfg(not(target_arch = "wasm32"))]
-pub mod exchange;
-#[cfg(not(target_arch = "wasm32"))]
-pub mod fields;
 pub mod form;
 pub(crate) mod messages;
-#[cfg(not(target_arch = "wasm32"))]
-pub mod stand_ins;
-pub mod wire;
+pub(crate) mod route;
+pub(crate) mod run;
+pub(crate) mod webhook;
+
+pub use statemachine_wire::http as wire;
+
+pub use self::run::{Run, hash_token, note_read};

@@ -22,9 +22,12 @@ pub struct Interface {
     topics: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     webhooks: Vec<WebhookMethod>,
-    /// Present if the service has routes or webhooks. Nodes then call the method `$routes` for both.
+    /// Present and empty if the service has webhooks, which nodes then send by the method `$routes`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    routes: Option<RouteSettings>,
+    routes: Option<Map<String, Value>>,
+    /// The settings of the routes. They must never be in `routes`: a node of 0.8 would log each request to their paths.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    http: Option<RouteSettings>,
     /// The `#[logged_in]` method, which receives the profile of each user who logs in.
     #[serde(skip_serializing_if = "Option::is_none")]
     logged_in: Option<&'static str>,
@@ -97,7 +100,8 @@ impl Interface {
             events: Vec::new(),
             topics: NO_TOPICS,
             webhooks: Vec::new(),
-            routes: S::routes(),
+            routes: None,
+            http: S::route_settings(),
             logged_in: None,
             admission: true,
             configure: S::CONFIGURE.is_some(),

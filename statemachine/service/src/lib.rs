@@ -78,7 +78,8 @@
 //! | `#[connected]`, `#[disconnected]` | called when a client's session is opened or has ended |
 //! | `#[topics]` | a query that decides whether [`Context::user`] may subscribe to a topic; a service with events needs it |
 //! | `#[webhook]` | gets a [`Webhook`] whose signature the node has checked, and returns a [`Response`]; `#[webhook(unsigned)]` also gets others |
-//! | `#[routes]` | gets each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`]: with `&self` for GET and HEAD, with `&mut self` for other verbs |
+//! | `#[routes]` | an async function without `self`: gets a [`Route`] and each [`HttpRequest`] below the paths of `#[service(routes(paths = ["/api"]))]`, and returns a [`Response`] |
+//! | `#[internal]` | a request or a query that only the `#[routes]` function can call |
 //! | `#[logged_in]` | gets the [`Profile`] of a user who logs in with a provider, or sends its token; an `Err` refuses the user, and an [`Access`] limits what the user may do |
 //! | `#[init]` | creates the state from the cluster's configuration, which is JSON; without it, `Default` creates the state |
 //! | `#[configure]` | gets the cluster's configuration after `#[init]`, after each swap, and whenever `replicator app-config` changes it; an `Err` rejects it |
@@ -147,7 +148,10 @@ pub use crate::{
     context::{Context, Event, Later},
     fetch::{Answer, Request},
     hosted::Hosted,
-    http::messages::{FormPart, HttpRequest, Response, Webhook},
+    http::{
+        messages::{FormPart, HttpRequest, Response, Webhook},
+        route::Route,
+    },
     interface::Interface,
     saved::Saved,
     time::{Time, TimeError},
@@ -179,26 +183,16 @@ pub trait Service: serde::Serialize + serde::de::DeserializeOwned + 'static {
     #[doc(hidden)]
     const CONFIGURE: Option<__private::Configure<Self>> = None;
 
-    /// Whether the handler of routes may change the state's fields.
-    #[doc(hidden)]
-    const ROUTES_USE_FIELDS: bool = false;
-
     /// Returns the settings of the service's routes. None if it has no routes.
     #[doc(hidden)]
-    fn routes() -> Option<http::wire::RouteSettings> {
+    fn route_settings() -> Option<http::wire::RouteSettings> {
         None
     }
 
-    /// Handles a route's GET or HEAD.
+    /// Runs the handler of the routes. None if it waits.
     #[doc(hidden)]
-    fn read_route(&self, _: &mut Context<'_>, _: HttpRequest) -> Response {
-        Response::from("this path takes no GET").with_status(405)
-    }
-
-    /// Handles a route's request with any other verb.
-    #[doc(hidden)]
-    fn write_route(&mut self, _: &mut Context<'_>, _: HttpRequest) -> Response {
-        Response::from("this path takes only GET and HEAD").with_status(405).with_header("allow", "GET, HEAD")
+    fn route(&self, _: &mut Context<'_>, _: &std::rc::Rc<http::Run>, _: HttpRequest) -> Option<Response> {
+        Some(Response::from("the service has no routes").with_status(404))
     }
 
     /// Returns [`TIMER_METHODS`](Self::TIMER_METHODS). Interpreted services override this, as they know their methods
@@ -313,10 +307,11 @@ pub mod __private {
     pub use crate::timers::calendar_schedule;
     pub use crate::{
         bytes::prepare_bytes,
+        http::route::{InternalCall, poll_handler, serialize_argument},
         interface::{NO_TOPICS, check_argument},
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
-        returned::{Plain, Returned},
-        timers::Schedule,
+        returned::{Owned, Plain, Returned},
+        timers::{Schedule, dropped::dropped_fields},
     };
 
     /// Gives a service's state the cluster's configuration.

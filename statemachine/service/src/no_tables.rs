@@ -27,11 +27,6 @@ impl Tables {
         Scope
     }
 
-    #[allow(clippy::extra_unused_type_parameters, reason = "the signature is that of `sql::Tables`")]
-    pub(crate) fn has_only_read<S: Service>() -> bool {
-        true
-    }
-
     pub(crate) fn commit(&mut self, _: Scope, _: &mut i64) {}
 
     pub(crate) fn execute_for_operator(&mut self, _: &Entry, _: &[u8], _: &mut Output, _: &mut i64) -> bool {

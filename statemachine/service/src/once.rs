@@ -19,7 +19,7 @@ use self::{
 };
 use crate::{
     Source, User,
-    http::wire::{KEY_SPENT, KEYS_FULL},
+    http::wire::{KEY_BYTES_MAX, KEY_REUSED, KEY_SPENT, KEYS_FULL},
 };
 
 /// How long a key holds, and the longest time for which its response is stored: one day.
@@ -37,8 +37,6 @@ const EVICTIONS_MAX: usize = 1_000;
 /// Maximum size of a request that is hashed with SHA-256, which costs 80 units of fuel per byte. Longer requests get a
 /// cheaper hash.
 const SHA_BYTES_MAX: usize = 64 << 10;
-/// Maximum length of an idempotency key, in bytes.
-const KEY_BYTES_MAX: usize = 255;
 
 /// Separates the user's name from the key, in a stored key.
 const USER_SEPARATOR: u8 = 0;
@@ -83,7 +81,7 @@ pub(crate) struct Sender<'a> {
     pub(crate) login: Option<&'a User>,
     /// The application's user for `login`, as in `cx.user`.
     pub(crate) user: Option<&'a User>,
-    /// For a route, the [scope](crate::http::wire::Once::scope) of the caller's tokens.
+    /// For a route, a hash of the name that the handler has given to the key's owner.
     pub(crate) scope: Option<&'a str>,
 }
 
@@ -159,7 +157,7 @@ impl StoredAnswers {
         }
         let Sender { login, user, scope } = sender;
         let of_account = user.zip(login).filter(|(user, login)| user != login).map(|(account, login)| AccountKey {
-            key: OwnedKey::new(Some(account), None, key),
+            key: OwnedKey::new(Some(account), scope, key),
             account: account.clone(),
             login: login.clone(),
         });
@@ -171,7 +169,7 @@ impl StoredAnswers {
         let kind = KeyKind::of(key.as_bytes()) as usize;
         match kept.or_else(|| self.find_without_owner(key)) {
             Some(kept) if kept.request == keyed.request => Ok(Ok(kept.answer)),
-            Some(_) => Err(format!("the key {key:?} was used for another request")),
+            Some(_) => Err(format!("the key {key:?} {KEY_REUSED}")),
             None if stores().any(|(store, key)| store.spent[kind].contains(key, now_us)) => {
                 Err(format!("{KEY_SPENT}, and its answer is no longer stored"))
             }
@@ -247,7 +245,7 @@ impl StoredAnswers {
 }
 
 /// Returns a hash of a request. Hashes are part of the state, so this function must never change.
-fn hash(request: &[u8]) -> [u8; 16] {
+pub(crate) fn hash(request: &[u8]) -> [u8; 16] {
     if request.len() <= SHA_BYTES_MAX {
         return TopicId::of_bytes(request).0;
     }

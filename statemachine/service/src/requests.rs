@@ -14,7 +14,6 @@ use crate::{
     context::{Format, json},
     http,
     message_pack::Decoder,
-    once::Sender,
 };
 
 /// The service's state, and the kind of method that may be called on it.
@@ -28,9 +27,9 @@ pub(crate) enum Target<'s, S> {
 ///
 /// # Errors
 /// If the request is invalid, with the reason. If `cx.answer` isn't empty, the method has already been called.
-pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, request: &[u8]) -> Result<(), String> {
+pub(crate) fn call<S: Service>(target: Target<'_, S>, cx: &mut Context<'_>, request: &[u8]) -> Result<(), String> {
     if request.starts_with(http::wire::PREFIX) {
-        return http::call::call(target, cx, request);
+        return http::webhook::call(target, cx, request);
     }
     // Some editors begin a file with a byte order mark.
     let request = request.strip_prefix(b"\xef\xbb\xbf").unwrap_or(request);
@@ -45,6 +44,15 @@ pub(crate) fn call<S: Service>(mut target: Target<'_, S>, cx: &mut Context<'_>, 
         return call_json(target, cx, request);
     }
     cx.format = Format::MessagePack;
+    call_packed(target, cx, request)
+}
+
+/// Like [`call`], for a request in MessagePack. The response has `cx.format`.
+pub(crate) fn call_packed<S: Service>(
+    mut target: Target<'_, S>,
+    cx: &mut Context<'_>,
+    request: &[u8],
+) -> Result<(), String> {
     let called = Decoder::new(request, true).deserialize_any(Call { target: &mut target, request, cx: &mut *cx });
     // Types such as IP addresses and UUIDs should be strings, as in JSON, but many libraries encode them as bytes. No
     // method has run yet, so retry in binary mode.
@@ -116,20 +124,12 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
         if method == ONCE {
             let Name(key) = map.next_value()?;
             let login = self.cx.login();
-            let sender = Sender { login: login.as_ref(), user: self.cx.user.as_ref(), scope: None };
             if self.cx.format != Format::Json {
                 return Err(A::Error::custom("answers are kept as JSON alone"));
             }
-            let now_us = self.cx.time_us();
-            match self.cx.framework.as_ref().map(|framework| framework.once.begin(&key, sender, self.request, now_us)) {
-                None => {}
-                Some(Err(why)) => return Err(A::Error::custom(why)),
-                Some(Ok(Ok(answer))) => {
-                    self.cx.answer.extend_from_slice(&answer);
-                    while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-                    return Ok(());
-                }
-                Some(Ok(Err(keyed))) => self.cx.keyed = Some(keyed),
+            if self.cx.replay(&key, login.as_ref(), None, self.request).map_err(A::Error::custom)? {
+                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
+                return Ok(());
             }
             Name(method) = map.next_key()?.ok_or_else(|| A::Error::custom("which method?"))?;
         }

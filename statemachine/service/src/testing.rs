@@ -11,18 +11,14 @@ mod fetches;
 mod http;
 mod recorded;
 
-use std::{
-    mem,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{mem, time::Duration};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use statemachine::{SessionId, testing};
 
 pub use self::fetches::Fetch;
-use crate::{Event, Hosted, Service, User, context::One};
+use crate::{Event, Hosted, Service, User, context::One, returned::decode_reply};
 
 /// Simulated interval of ticks.
 const TICK: Duration = Duration::from_secs(1);
@@ -75,28 +71,6 @@ pub struct TypedCall<'a> {
     /// The names of the arguments, and their values as JSON.
     pub arguments: &'a [(&'a str, String)],
     pub returns_result: bool,
-}
-
-/// The owned form of a type that a method returns by reference.
-#[doc(hidden)]
-pub trait Owned {
-    type Owned;
-}
-
-impl<T> Owned for T {
-    type Owned = T;
-}
-
-impl<T> Owned for [T] {
-    type Owned = Vec<T>;
-}
-
-impl Owned for str {
-    type Owned = String;
-}
-
-impl Owned for Path {
-    type Owned = PathBuf;
 }
 
 /// Encodes an event as JSON, for comparison with the results of [`Harness::events`].
@@ -210,17 +184,7 @@ impl<S: Service> Harness<S> {
         }
         let answer = String::from_utf8_lossy(outcome.reply()).into_owned();
         self.events.extend(outcome.pushes);
-        // The response is `{"ok":VALUE}` or `{"error":VALUE}`. Serde reads a `Result` from `{"Ok":VALUE}`.
-        let value = |outcome: &str| Some(answer.strip_prefix(outcome)?.strip_suffix('}')?.to_owned());
-        let (ok, error) = (value(r#"{"ok":"#), value(r#"{"error":"#));
-        let result = match (ok, error) {
-            (Some(value), _) if returns_result => format!(r#"{{"Ok":{value}}}"#),
-            (_, Some(error)) if returns_result => format!(r#"{{"Err":{error}}}"#),
-            (Some(value), _) => value,
-            _ => panic!("{request} has failed: {answer}"),
-        };
-        serde_json::from_str(&result)
-            .unwrap_or_else(|why| panic!("{answer} isn't of the type that {method} returns: {why}"))
+        decode_reply(method, &answer, returns_result)
     }
 
     /// Executes a query without a session.

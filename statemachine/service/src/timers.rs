@@ -9,7 +9,7 @@
 #[cfg(feature = "calendar")]
 mod calendar;
 mod declared;
-mod dropped;
+pub(crate) mod dropped;
 mod failures;
 mod operator;
 mod origin;

@@ -36,9 +36,12 @@
  * @property {(user: string) => boolean} deleteAccount
  * @property {(name: string) => boolean} freeName
  * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
- * @property {(password: string, hash?: string) => string | null} resolvePassword src/routes.rs, like the next two.
- * @property {() => string} newToken
- * @property {() => void} keepChanges
+ * @property {(name: string, args: unknown, scope: string) => number} askMethod src/routes.rs, like the next five.
+ * @property {(password: string, hash?: string) => number} askPassword
+ * @property {(number: number, resolve: (value: unknown) => void, refuse: (error: unknown) => void) => void} awaitAnswer
+ * @property {() => [token: string, hash: string]} newToken
+ * @property {(token: string) => string} hashToken
+ * @property {() => string | null} address
  * @property {(workflows: Named[], cx: object) => {functions: Named[], cx: object}} [declareWorkflows] workflows/index.js
  */
 
@@ -47,6 +50,7 @@
  * @typedef {object} Declared
  * @property {string} name
  * @property {string} role One of `Role` in src/definition.rs.
+ * @property {boolean} isInternal Whether only the handler of the routes can call the function.
  * @property {string} place
  * @property {import("./types.js").Type} args
  * @property {import("./types.js").Type} returns

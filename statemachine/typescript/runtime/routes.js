@@ -12,36 +12,109 @@ import { t } from "./types.js";
 /** @typedef {Parameters<typeof receivedRequest>[0]} EncodedRequest */
 /** @typedef {import("replicator").Routes} Routes */
 
-const LISTS = ["paths", "passwords", "tokens", "cookies", "signed"];
+const UPGRADE_STEP = 'See "Routes" in the changelog';
+/** The members of a method's `cx` that a handler has too. */
+const SHARED = ["user", "visitor", "id", "accounts", "findRun"];
 
 /**
  * Checks the option `routes`, and returns its lists for the interface.
  * @type {(routes: Routes) => object}
  */
 export function routeSettings(routes) {
-  checkOptions("`routes`", routes, [...LISTS, "fetch"]);
-  if (typeof routes.fetch !== "function") throw new TypeError("`routes` needs a function as its `fetch`");
-  const lists = Object.entries(routes).filter(([name, list]) => LISTS.includes(name) && list !== undefined);
-  const [wrong] = lists.find(([, list]) => !Array.isArray(list) || list.some((item) => typeof item !== "string")) ?? [];
-  if (wrong) throw new TypeError(`\`${wrong}\` of \`routes\` must be a list of strings`);
-  if (!routes.paths?.length) throw new TypeError('`routes` needs `paths`, such as ["/api"]');
-  return Object.fromEntries(lists);
+  if (!routes.methods || ["passwords", "tokens", "cookies"].some((name) => name in routes)) {
+    const rule = "`fetch` sees the real request, and changes data by `await cx.call(method, args)`";
+    throw new TypeError(`\`routes\` needs \`methods\`, and no lists of secrets: ${rule}. ${UPGRADE_STEP}`);
+  }
+  checkOptions("`routes`", routes, ["paths", "fetch", "methods", "signed"]);
+  const { paths, fetch, methods, signed = [] } = routes;
+  if (typeof fetch !== "function") throw new TypeError("`routes` needs a function as its `fetch`");
+  if (!paths?.length) throw new TypeError('`routes` needs `paths`, such as ["/api"]');
+  for (const [name, list] of Object.entries({ paths, signed })) {
+    if (!Array.isArray(list) || list.some((item) => typeof item !== "string")) {
+      throw new TypeError(`\`${name}\` of \`routes\` must be a list of strings`);
+    }
+  }
+  return { paths, signed, methods: Object.keys(methods) };
+}
+
+/** The result of a call that a handler must await. The call is made only then, so the engine notices a missing `await`. */
+class Answer {
+  #number;
+  /** @type {Promise<unknown> | undefined} */
+  #promise;
+
+  /** @param {number} number The number that the engine has given to the call. */
+  constructor(number) {
+    this.#number = number;
+  }
+
+  /** @type {Promise<unknown>["then"]} */
+  then(onResult, onError) {
+    this.#promise ??= new Promise((resolve, reject) => {
+      engine.awaitAnswer(this.#number, resolve, (error) => reject(new Refusal(error)));
+    });
+    return this.#promise.then(onResult, onError);
+  }
+
+  /** @type {Promise<unknown>["catch"]} */
+  catch(onError) {
+    return this.then(undefined, onError);
+  }
+
+  /** @type {Promise<unknown>["finally"]} */
+  finally(onEnd) {
+    return this.then().finally(onEnd);
+  }
 }
 
 /**
- * Declares the function that the engine calls for each request to a route.
+ * Returns the `cx` of a handler. `cx` is that of methods.
+ * @type {(methods: Routes["methods"], cx: object) => object}
+ */
+function handlerContext(methods, cx) {
+  const names = new Map(Object.entries(methods).map(([name, method]) => [method, name]));
+  const own = {
+    /** @type {(method: never, args?: unknown, options?: {scope?: string | number}) => Answer} */
+    call(method, args = {}, options) {
+      if (options) checkOptions("cx.call()", options, ["scope"]);
+      const scope = options?.scope ?? "";
+      return new Answer(engine.askMethod(names.get(method) ?? "", args, typeof scope === "number" ? `${scope}` : scope));
+    },
+    hashPassword: (/** @type {string} */ password) => new Answer(engine.askPassword(password)),
+    /** @type {(password: string, hash: string) => Answer} */
+    checkPassword: (password, hash) => new Answer(engine.askPassword(password, hash)),
+    newToken() {
+      const [token, hash] = engine.newToken();
+      return { token, hash };
+    },
+    hashToken: engine.hashToken,
+    get address() {
+      return engine.address();
+    },
+  };
+  const inherited = Object.entries(Object.getOwnPropertyDescriptors(cx)).map(([name, descriptor]) => {
+    const get = () => {
+      throw new TypeError(`a route's handler has no cx.${name}: use it in a request, and await cx.call() of that`);
+    };
+    return [name, SHARED.includes(name) ? descriptor : { get }];
+  });
+  return Object.freeze(Object.defineProperties(own, Object.fromEntries(inherited)));
+}
+
+/**
+ * Declares the function that the engine calls for each run of the handler.
  * @type {(routes: Routes, cx: object) => Declaration}
  */
-export function declareRoutes({ fetch }, cx) {
-  const own = {
-    hashPassword: (/** @type {string} */ password) => engine.resolvePassword(password),
-    /** @type {(password: string, hash: string) => boolean} */
-    checkPassword: (password, hash) => engine.resolvePassword(password, hash) !== null,
-    newToken: engine.newToken,
-    keepChanges: engine.keepChanges,
-  };
-  const descriptors = { ...Object.getOwnPropertyDescriptors(cx), ...Object.getOwnPropertyDescriptors(own) };
-  const routeContext = Object.freeze(Object.create(Object.getPrototypeOf(cx), descriptors));
+export function declareRoutes({ fetch, methods }, cx) {
+  const routeContext = /** @type {never} */ (handlerContext(methods, cx));
+  // Hono's default error handler asks an error for its response by this method.
+  Object.defineProperty(Refusal.prototype, "getResponse", {
+    /** @this {Refusal} */
+    value() {
+      const [status, , body] = encodeRefusal(this);
+      return new Response(body, { status, headers: { "content-type": "application/json" } });
+    },
+  });
   /** @type {(cx: object, request: EncodedRequest) => EncodedResponse | Promise<EncodedResponse>} */
   const run = (_, request) => {
     try {

@@ -75,14 +75,17 @@ export function service(definition) {
   const plain = createContext(new Map(timers.map(([name, timer]) => [timer, name])), events);
   const workflows = namedFunctions("workflows", definition.workflows, ["workflow"]);
   const { functions = [], cx = plain } = engine.declareWorkflows?.(workflows, plain) ?? {};
-  // Empty settings tell nodes that the module's webhooks take the encoding of routes.
-  const hasWebhooks = called.some(([, { kind }]) => kind === "webhook");
-  const routes = definition.routes ? routeSettings(definition.routes) : hasWebhooks ? {} : null;
+  const routes = definition.routes && routeSettings(definition.routes);
+  const routeMethods = namedFunctions("routes.methods", definition.routes?.methods, ["request", "query"]);
+  const internal = routeMethods.filter((method) => !isAmong(method, called));
   if (definition.routes) functions.push(["$routes", declareRoutes(definition.routes, cx)]);
   const [fit_for_log, schedules] = [definition.fitForLog, takeSchedules(timers)];
+  const route_methods = describe(routeMethods, new Map(), definition);
+  /** @type {(named: [string, Declaration][], isInternal: boolean) => import("./engine.js").Declared[]} */
+  const forEngine = (named, isInternal) => named.map(([name, declaration]) => ({ ...declaration, name, isInternal }));
   engine.declare(
-    JSON.stringify({ app, version, web, accounts, routes, fit_for_log, schedules, interface: description }),
-    [...called, ...timers, ...functions].map(([name, declaration]) => ({ ...declaration, name })),
+    JSON.stringify({ app, version, web, accounts, routes, route_methods, fit_for_log, schedules, interface: description }),
+    [...forEngine([...called, ...timers, ...functions], false), ...forEngine(internal, true)],
     cx,
     Refusal,
   );
@@ -127,6 +130,16 @@ function calledFunctions({ methods, webhooks, topics, loggedIn, connected, disco
   return functions;
 }
 
+/**
+ * Whether clients can call a method of the routes too. Throws if another function has its name.
+ * @type {(method: [string, Declaration], called: [string, Declaration][]) => boolean}
+ */
+function isAmong([name, declaration], called) {
+  const [, namesake] = called.find(([other]) => other === name) ?? [];
+  if (namesake && namesake !== declaration) throw new TypeError(`two of the service's methods are named ${name}`);
+  return namesake !== undefined;
+}
+
 /** @type {(types: unknown[]) => Map<string | undefined, Type>} */
 function eventTypes(types) {
   const events = new Map(types.map(asType).map((type) => [type.description.name, type]));
@@ -157,6 +170,8 @@ function describe(called, events, { topics, loggedIn }) {
     })),
     events: [...events].map(([name, type]) => ({ name, schema: schemaOf(type, named) })),
     webhooks: webhooks.map(([name, { role }]) => ({ name, unsigned: role === "unsigned_webhook" })),
+    // This tells nodes to send webhooks by the method `$routes`. A node of 0.8 would log each request to a path in it.
+    routes: webhooks.length > 0 ? {} : undefined,
     topics: topics && TOPICS,
     logged_in: loggedIn && LOGGED_IN,
     $defs: Object.fromEntries(named),

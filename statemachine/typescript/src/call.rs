@@ -65,11 +65,12 @@ pub(crate) fn has_tables() -> bool {
 
 /// Makes `cx` and `accounts` available to the native functions that the script calls during `run`.
 pub(crate) fn lend<T>(cx: &mut Context<'_>, accounts: Option<&RefCell<Accounts>>, run: impl FnOnce() -> T) -> T {
-    CONTEXT.set(ptr::from_mut(cx).cast());
-    ACCOUNTS.set(accounts.map_or(ptr::null(), ptr::from_ref));
+    // The queries of a route's handler run within the handler's call.
+    let outer_context = CONTEXT.replace(ptr::from_mut(cx).cast());
+    let outer_accounts = ACCOUNTS.replace(accounts.map_or(ptr::null(), ptr::from_ref));
     let result = run();
-    CONTEXT.set(ptr::null_mut());
-    ACCOUNTS.set(ptr::null());
+    CONTEXT.set(outer_context);
+    ACCOUNTS.set(outer_accounts);
     result
 }
 
@@ -94,6 +95,7 @@ pub(crate) fn with_entry<T>(action: &str, run: impl FnOnce(&mut Context<'_>) -> 
 }
 
 pub(crate) fn with_accounts<T>(run: impl FnOnce(&RefCell<Accounts>) -> Result<T>) -> Result<T> {
+    service::http::note_read();
     // SAFETY: `lend` holds the borrow.
     let accounts = unsafe { ACCOUNTS.get().as_ref() };
     run(accounts.ok_or_else(|| Thrown::type_error("cx.accounts needs the option `accounts` of service()"))?)

@@ -94,7 +94,7 @@ impl Command {
 fn warm_up_routes() {
     let definition = definition::get();
     if let Some(function) = definition.find(wire::METHOD, &[Role::Routes]) {
-        let request = routes::request(&HttpRequest::to_route("GET", "/v1/warm-up", []));
+        let request = routes::request(&HttpRequest::to_route("GET", "/v1/call/warm-up", []));
         drop(runtime::settle(function.run.call(&[definition.context.clone(), request])).map_err(Thrown::take));
         natives::take_logs();
     }

@@ -11,6 +11,7 @@ use serde_json::{Value as Json, json};
 use service::{
     __private::Schedule,
     __private::{NO_TOPICS, passwords},
+    Context,
     http::wire::RouteSettings,
     sql::UserIds,
 };
@@ -39,6 +40,8 @@ struct Settings {
     web: Option<String>,
     accounts: Option<UserIds>,
     routes: Option<RouteSettings>,
+    /// Describes the methods of the routes, in the form of `interface`.
+    route_methods: Json,
     #[serde(default)]
     fit_for_log: Vec<String>,
     schedules: Vec<(String, DeclaredSchedule)>,
@@ -73,6 +76,8 @@ pub(crate) struct Definition {
 pub(crate) struct Function {
     pub(crate) name: String,
     pub(crate) role: Role,
+    /// Whether only the handler of the routes can call the function.
+    pub(crate) is_internal: bool,
     /// File and line of the declaration.
     pub(crate) place: String,
     pub(crate) arguments: Rc<Type>,
@@ -114,6 +119,7 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
         Ok(Function {
             name: text("name")?,
             role: serde_json::from_value(text("role")?.into()).map_err(invalid)?,
+            is_internal: function.get("isInternal")?.is_true(),
             place: text("place")?,
             arguments: kind("args")?,
             returns: kind("returns")?,
@@ -134,15 +140,18 @@ fn declare(arguments: &Arguments<'_>) -> Result<Value> {
 pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     let declared = DECLARED.take().ok_or("the script declares no service: call service({ app, methods })")?;
     let Declared { settings, functions, context, refusal } = declared;
-    let Settings { app, version, web, accounts, routes, fit_for_log, schedules, mut interface } = settings;
+    let Settings { app, version, web, accounts, routes, route_methods, fit_for_log, schedules, mut interface } =
+        settings;
     let schedules = schedules.into_iter().map(check_schedule).collect::<std::result::Result<_, _>>()?;
-    check_arguments(&interface, &fit_for_log)?;
+    check_arguments(&interface, &["request"], &fit_for_log)?;
+    // A handler's queries are logged with its request.
+    check_arguments(&route_methods, &["request", "query"], &fit_for_log)?;
     if interface["topics"].is_null() {
         interface["topics"] = NO_TOPICS.into();
     }
     if let Some(routes) = &routes {
         routes.check()?;
-        interface["routes"] = json!(routes);
+        interface["http"] = json!(routes);
     }
     interface["admission"] = true.into();
     interface["uses_visitors"] = (accounts.is_some() || crate::loader::READS_VISITOR.get()).into();
@@ -163,11 +172,12 @@ pub(crate) fn finish(tables: Tables) -> std::result::Result<Json, String> {
     Ok(json!({ "app": app, "version": version, "web": web }))
 }
 
-/// Checks that no request of the `interface` takes a password.
-fn check_arguments(interface: &Json, fit_for_log: &[String]) -> std::result::Result<(), String> {
+/// Checks that no method of the `interface` takes a password, if its kind is among the `logged`.
+fn check_arguments(interface: &Json, logged: &[&str], fit_for_log: &[String]) -> std::result::Result<(), String> {
     let fit_for_log: Vec<&str> = fit_for_log.iter().map(String::as_str).collect();
     let types = interface["$defs"].as_object().ok_or("the interface has no types")?;
-    for request in interface["methods"].as_array().into_iter().flatten().filter(|method| method["kind"] == "request") {
+    let is_logged = |method: &&Json| logged.iter().any(|kind| method["kind"] == *kind);
+    for request in interface["methods"].as_array().into_iter().flatten().filter(is_logged) {
         for argument in request["arguments"].as_array().into_iter().flatten() {
             let [method, name] = [request, argument].map(|named| named["name"].as_str().unwrap_or_default());
             passwords::check_argument(method, name, &argument["schema"], types, &fit_for_log)?;
@@ -213,5 +223,10 @@ pub(crate) fn interface() -> &'static str {
 impl Definition {
     pub(crate) fn find(&self, name: &str, roles: &[Role]) -> Option<&Function> {
         self.functions.iter().find(|function| function.name == name && roles.contains(&function.role))
+    }
+
+    /// Like [`Self::find`], but only if the caller of `cx` may call the function.
+    pub(crate) fn find_for(&self, cx: &Context<'_>, name: &str, roles: &[Role]) -> Option<&Function> {
+        self.find(name, roles).filter(|function| !function.is_internal || cx.is_from_handler())
     }
 }

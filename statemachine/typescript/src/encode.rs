@@ -1,5 +1,7 @@
 //! Encodes JavaScript values as JSON or MessagePack, and validates them against their declared type.
 
+use std::collections::BTreeMap;
+
 use serde::{
     Serialize, Serializer,
     ser::{Error, SerializeMap as _},
@@ -18,6 +20,8 @@ pub(crate) struct Typed<'a> {
     value: &'a Value,
     path: Path<'a>,
     depth: u32,
+    /// Whether bytes are written as such, and not as a list of numbers.
+    has_binary: bool,
 }
 
 /// Encodes `value` as JSON, or throws if it doesn't match `kind`. The error message refers to the value as `name`.
@@ -25,13 +29,19 @@ pub(crate) fn to_json(kind: &Type, value: &Value, name: &str) -> js::Result<Stri
     serde_json::to_string(&Typed::new(kind, value, name)).map_err(|error| Thrown::type_error(error.to_string()))
 }
 
+/// Encodes a call of `method` in MessagePack, or throws if `arguments` don't match `kind`.
+pub(crate) fn to_packed_call(kind: &Type, arguments: &Value, method: &str) -> js::Result<Vec<u8>> {
+    let call = BTreeMap::from([(method, Typed { has_binary: true, ..Typed::new(kind, arguments, method) })]);
+    rmp_serde::to_vec(&call).map_err(|error| Thrown::type_error(error.to_string()))
+}
+
 impl<'a> Typed<'a> {
     pub(crate) fn new(kind: &'a Type, value: &'a Value, name: &'a str) -> Self {
-        Self { kind, value, path: Path::Root(name), depth: 0 }
+        Self { kind, value, path: Path::Root(name), depth: 0, has_binary: false }
     }
 
     fn child<'b>(&self, kind: &'b Type, value: &'b Value, path: Path<'b>) -> Typed<'b> {
-        Typed { kind, value, path, depth: self.depth + 1 }
+        Typed { kind, value, path, depth: self.depth + 1, has_binary: self.has_binary }
     }
 
     fn mismatch<E: Error>(&self) -> E {
@@ -131,7 +141,8 @@ impl Serialize for Typed<'_> {
             }
             (Type::Bytes(limits), Kind::Object) => {
                 let bytes = value.as_bytes().filter(|bytes| limits.contains(&(bytes.len() as f64)));
-                serializer.collect_seq(bytes.ok_or_else(|| self.mismatch())?)
+                let bytes = bytes.ok_or_else(|| self.mismatch())?;
+                if self.has_binary { serializer.serialize_bytes(&bytes) } else { serializer.collect_seq(bytes) }
             }
             (Type::List(element, limits), Kind::Object) if value.is_array() => {
                 match value.elements().map_err(thrown)? {
@@ -142,7 +153,8 @@ impl Serialize for Typed<'_> {
             (Type::Record(kind), Kind::Object) if value.is_ordinary_object() => self.record(kind, serializer),
             (Type::Object(object), Kind::Object) if value.is_ordinary_object() => self.object(object, serializer),
             (Type::Union(variants), _) => {
-                let mut typed = variants.iter().map(|kind| Self { kind, ..*self });
+                // A union is decoded by way of a JSON value, which can't hold bytes.
+                let mut typed = variants.iter().map(|kind| Self { kind, has_binary: false, ..*self });
                 let fitting = typed.find(|typed| serde_json::to_writer(std::io::sink(), typed).is_ok());
                 fitting.ok_or_else(|| self.mismatch())?.serialize(serializer)
             }

@@ -1,13 +1,13 @@
 //! Implements [`Service`] for the script. This is the equivalent of the code that `#[service]` generates in Rust.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use serde::{Deserialize, Serialize, Serializer, de::MapAccess};
 use serde_json::value::RawValue;
 use service::{
     __private::{Conversion, Schedule, no_method, no_query, prepare_bytes},
     Accounts, Context, HttpRequest, Interface, Profile, Response, Saved, Service, Source, User, Webhook,
-    http::wire,
+    http::{Run, wire},
     sql,
 };
 use statemachine::abi;
@@ -63,10 +63,20 @@ impl Script {
     /// Calls `function` with `cx` and `arguments`. Returns its result, or the `error` of a thrown `Refusal`. Any other
     /// exception traps.
     fn invoke(&self, cx: &mut Context<'_>, function: &Function, arguments: [Value; 2]) -> Result<Value, Value> {
-        let (definition, [first, second]) = (definition::get(), arguments);
-        let arguments = [definition.context.clone(), first, second];
+        let [first, second] = arguments;
+        self.invoke_by(cx, function, || function.run.call(&[definition::get().context.clone(), first, second]))
+    }
+
+    /// Like [`Self::invoke`], but `call` calls the function.
+    fn invoke_by(
+        &self,
+        cx: &mut Context<'_>,
+        function: &Function,
+        call: impl FnOnce() -> js::Result<Value>,
+    ) -> Result<Value, Value> {
+        let definition = definition::get();
         let result = call::lend(cx, self.accounts.as_ref(), || {
-            let result = run_to_end(|| function.run.call(&arguments))?;
+            let result = run_to_end(call)?;
             lacks::log_delayed();
             Ok(result)
         });
@@ -111,17 +121,6 @@ impl Script {
         }
     }
 
-    /// Calls `fetch` of the service's routes.
-    fn route(&self, cx: &mut Context<'_>, phase: Phase, request: &HttpRequest) -> Response {
-        let Some(function) = definition::get().find(wire::METHOD, &[Role::Routes]) else {
-            return Response::from("the service has no routes").with_status(404);
-        };
-        call::begin(phase, cx.time_us());
-        let result = self.invoke(cx, function, [routes::request(request), Value::UNDEFINED]);
-        let response = result.and_then(|response| routes::response(&response).map_err(Thrown::take));
-        response.unwrap_or_else(|error| abi::trap(&faults::describe_at(&error, Some(&function.place))))
-    }
-
     fn notify(&self, cx: &mut Context<'_>, role: Role) {
         if let Some(function) = definition::get().functions.iter().find(|function| function.role == role) {
             self.execute(cx, function, [Value::UNDEFINED; 2]);
@@ -164,7 +163,7 @@ impl Service for Script {
         definition::interface().to_owned()
     }
 
-    fn routes() -> Option<wire::RouteSettings> {
+    fn route_settings() -> Option<wire::RouteSettings> {
         definition::get().routes.clone()
     }
 
@@ -206,7 +205,7 @@ impl Service for Script {
         mut arguments: A,
     ) -> Result<(), A::Error> {
         let roles = [Role::Request, Role::Webhook, Role::UnsignedWebhook, Role::LoggedIn];
-        let Some(function) = definition::get().find(method, &roles) else {
+        let Some(function) = definition::get().find_for(cx, method, &roles) else {
             let Some(accounts) = self.accounts.as_mut().filter(|_| method == "$account") else {
                 // This is a query sent as a request. Its memory changes aren't discarded, so collect its garbage.
                 return self.query(cx, method, arguments).map(|()| runtime::collect());
@@ -244,7 +243,7 @@ impl Service for Script {
         mut arguments: A,
     ) -> Result<(), A::Error> {
         let definition = definition::get();
-        match (definition.find(method, &[Role::Query]), &self.accounts) {
+        match (definition.find_for(cx, method, &[Role::Query]), &self.accounts) {
             (Some(function), _) => self.answer(cx, function, read_arguments(function, arguments)?),
             (_, Some(accounts)) if method == "$account" => {
                 match accounts.borrow().answer(cx, arguments.next_value()?) {
@@ -262,10 +261,10 @@ impl Service for Script {
                 // them.
                 runtime::fix_heap();
             }
-            _ if definition.find(method, &[Role::Request]).is_some() => return Err(no_query(method)),
+            _ if definition.find_for(cx, method, &[Role::Request]).is_some() => return Err(no_query(method)),
             _ => {
-                let methods =
-                    definition.functions.iter().filter(|known| matches!(known.role, Role::Request | Role::Query));
+                let methods = definition.functions.iter().filter(|known| !known.is_internal);
+                let methods = methods.filter(|known| matches!(known.role, Role::Request | Role::Query));
                 return Err(no_method(
                     method,
                     &methods.map(|known| known.name.as_str()).filter(|name| !name.starts_with('$')).collect::<Vec<_>>(),
@@ -275,14 +274,17 @@ impl Service for Script {
         Ok(())
     }
 
-    fn read_route(&self, cx: &mut Context<'_>, request: HttpRequest) -> Response {
-        self.route(cx, Phase::Query, &request)
-    }
-
-    fn write_route(&mut self, cx: &mut Context<'_>, request: HttpRequest) -> Response {
-        let response = self.route(cx, Phase::Entry, &request);
-        runtime::collect();
-        response
+    fn route(&self, cx: &mut Context<'_>, run: &Rc<Run>, request: HttpRequest) -> Option<Response> {
+        let Some(function) = definition::get().find(wire::METHOD, &[Role::Routes]) else {
+            return Some(Response::from("the service has no routes").with_status(404));
+        };
+        call::begin(Phase::Query, run.time_us());
+        let begin = || function.run.call(&[Value::UNDEFINED, routes::request(&request)]);
+        let response = match self.invoke_by(cx, function, || routes::drive(self, run, begin)) {
+            Ok(_) if run.is_paused() => return None,
+            result => result.and_then(|response| routes::response(&response).map_err(Thrown::take)),
+        };
+        Some(response.unwrap_or_else(|error| abi::trap(&faults::describe_at(&error, Some(&function.place)))))
     }
 
     fn timer<'de, A: MapAccess<'de>>(

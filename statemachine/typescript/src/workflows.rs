@@ -1,15 +1,13 @@
 //! Native support for `runtime/workflows`. A *stretch* is a piece of a workflow run's code that executes without
 //! waiting. Each stretch has its own clock and random number generator, which every replay reproduces.
 
-#[path = "../../service/src/timers/dropped.rs"]
-pub(crate) mod dropped;
-
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
 };
 
 use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
+use service::__private::dropped_fields;
 
 use crate::{
     binding::{Arguments, add_functions},
@@ -120,7 +118,7 @@ fn list_dropped_fields(arguments: &Arguments<'_>) -> Result<Value> {
     find_dropped_fields(&json, &kind, &decoded, |_, _| false).map(Value::array)
 }
 
-/// Returns the names of the [fields](dropped::dropped_fields) of the `stored` JSON that are missing in `decoded`, which
+/// Returns the names of the [fields](dropped_fields) of the `stored` JSON that are missing in `decoded`, which
 /// is the result of decoding `stored` as `kind`.
 pub(crate) fn find_dropped_fields(
     stored: &str,
@@ -133,7 +131,7 @@ pub(crate) fn find_dropped_fields(
         return Ok(Vec::new());
     }
     let parse = |json: &str| serde_json::from_str(json).map_err(|error| Thrown::type_error(error.to_string()));
-    Ok(dropped::dropped_fields(&parse(stored)?, &parse(&converted)?, is_alias).into_iter().map(Value::from).collect())
+    Ok(dropped_fields(&parse(stored)?, &parse(&converted)?, is_alias).into_iter().map(Value::from).collect())
 }
 
 /// Returns why the current call must fail, if it has got null for a run that exists. Forgets the call's look-ups.

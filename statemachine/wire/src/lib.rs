@@ -4,6 +4,8 @@
 
 #[cfg(feature = "json")]
 pub mod compiler;
+#[cfg(feature = "http")]
+pub mod http;
 #[cfg(feature = "files")]
 pub mod migration_files;
 #[cfg(feature = "files")]

@@ -156,7 +156,10 @@ impl Requests {
     }
 
     /// Returns the cluster time in microseconds since 1970. After a restart, waits until a quorum's clocks agree.
-    pub(crate) async fn cluster_time(&self, deadline: Instant) -> Result<i64, NodeError> {
+    ///
+    /// # Errors
+    /// If they don't agree by `deadline`.
+    pub async fn cluster_time(&self, deadline: Instant) -> Result<i64, NodeError> {
         let known = tokio::time::timeout_at(deadline.into(), self.clocks.wait_for_time()).await;
         known.map_err(|_| NodeError::NotReady("the nodes haven't agreed on the time yet".into()))
     }

@@ -3,7 +3,7 @@
 use replicator_node::{KeptLines, LineLevel, LineSource, ModuleLine, Node};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::User;
-use replicator_web::route_wire::USER_PREFIX;
+use statemachine_wire::http::USER_PREFIX;
 
 pub(super) fn list(node: &Node, request: &pb::ListModuleLinesRequest) -> pb::ListModuleLinesResponse {
     let start_id = node.start_id();

@@ -5,7 +5,7 @@ mod hold;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use replicator_client::Client;
 use replicator_machine::{engine_fingerprint, precompile};
@@ -13,9 +13,14 @@ use replicator_proto::replicator::v1 as pb;
 use serde_json::json;
 
 use super::{
-    ClusterArgs, Failure, output,
+    ClusterArgs, Failure,
+    interface::fetch_interface,
+    output,
     status::{NodeSurvey, answers},
 };
+
+const ROUTES_NEED_STEPS: &str = "the module's routes were built with 0.8, and an upgraded node doesn't serve them. So \
+    upgrade only one node, activate the rebuilt module there, and then upgrade the others. See \"Routes\" in the changelog";
 
 #[derive(Debug, Args)]
 #[command(
@@ -50,6 +55,9 @@ pub(super) async fn run(args: UpgradeArgs) -> Result<(), Failure> {
     let to = args.to.unwrap_or_else(engine_fingerprint);
     let (endpoint, from) = current_engine(&nodes)?;
     if from == to {
+        if fetch_interface(&client).await?.is_some_and(|interface| interface.has_outdated_routes()) {
+            return Err(anyhow!(ROUTES_NEED_STEPS).into());
+        }
         return args.cluster.print(json!({ "engine": to, "log_index": null }), || {
             format!(
                 "the cluster runs on this wasm engine already ({to}), so you can upgrade its nodes one after the other"

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use replicator_machine::{Command, Entry, Machine, Outcome, RecordedCall, RequestRefusal, RequestResult, Trap};
-use replicator_routes::wire::USER_PREFIX;
 use replicator_types::{LogIndex, Position, User};
+use statemachine_wire::http::USER_PREFIX;
 
 use crate::{
     FuelUse, History, OfflineError, PointInTime, Progress, Replay, ServiceCall, ShownCall,

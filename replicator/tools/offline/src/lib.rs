@@ -57,13 +57,13 @@ pub use point_in_time::PointInTime;
 pub use recording::Recording;
 pub use rehearsal::{Rehearsal, rehearse, rehearse_app_config};
 pub use replay::{Progress, Replay};
-pub use replicator_routes::wire::read_response;
 pub use service_call::ServiceCall;
 pub use shown::{ShownCall, ShownEntry};
 pub use state::{
     Collection, IS_CONTENTLESS, IS_DATA, Loss, LossKind, Losses, ModuleState, Packed, ReadableState, StateDifference,
     StateDifferences, TIMERS_USER, Table, quoted,
 };
+pub use statemachine_wire::http::read_response;
 pub use tally::Tally;
 pub use visitors::{VISITOR_ADVICE, ignores_visitors};
 pub use workflows::{ChangedRuns, StrandedRuns, WORKFLOWS_USER, has_workflows};

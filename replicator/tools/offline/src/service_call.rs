@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use replicator_routes::wire;
 use serde::{
     Deserializer as _,
     de::{IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::{Value, json};
+use statemachine_wire::http as wire;
 
 /// Name of an optional first field of a request: the idempotency key.
 const ONCE: &str = "$once";
@@ -51,7 +51,7 @@ impl ServiceCall {
         Some(if is_read { call } else { Self { arguments: String::from_utf8_lossy(request).into(), ..call } })
     }
 
-    /// Returns the verb, the path and the query, if this is a request to a route: `PUT /api/notes/7?draft=1`.
+    /// Returns the verb, the path and the query, if this is a request to a route that 0.8 has logged: `PUT /api/notes/7?draft=1`.
     #[must_use]
     pub fn route(&self) -> Option<String> {
         let text = |name: &str| self.arguments[name].as_str().filter(|_| self.method == wire::METHOD);
@@ -78,7 +78,7 @@ impl<'de> Visitor<'de> for CallReader<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         while let Some(method) = fields.next_key::<String>()? {
-            if method == ONCE || self.0.is_some() {
+            if method == ONCE || method == wire::CALL_FIELD || self.0.is_some() {
                 fields.next_value::<IgnoredAny>()?;
             } else {
                 let call = self.0.insert(ServiceCall { method, arguments: Value::Null });
@@ -100,6 +100,7 @@ mod tests {
         assert_eq!(call(br#"{"book": {"seat": 3}}"#), book);
         assert_eq!(call(br#"{"$once": "k", "book": {"seat": 3}}"#), book);
         assert_eq!(call(b"\x81\xa4book\x81\xa4seat\x03"), book);
+        assert_eq!(call(b"\x82\xa6$route\xdb\0\0\0\x02{}\xa4book\x81\xa4seat\x03"), book);
         assert_eq!(call(br#""free""#), Some(("free".to_owned(), Value::Null)));
         assert_eq!(call(b"\xef\xbb\xbf { \"b\\u006fok\": {\"seat\": 3}}"), book);
         for unusual in [&b"\x81\xa4book\x81\xa4seat\xc4\x01x"[..], b"\x81\xa4book\x81\x00\x03", br#"{"book": [1e999]}"#]

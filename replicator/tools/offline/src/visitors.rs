@@ -76,7 +76,7 @@ fn has_visitors_request(history: &dyn History, until: LogIndex) -> Result<bool, 
         next = last.position.index.next();
         for logged in &batch {
             if let Some(Command::UserRequest { user, .. }) = logged.decode()?.map(|entry| entry.command)
-                && user.as_str().trim_start_matches(replicator_routes::wire::USER_PREFIX).starts_with(PREFIX)
+                && user.as_str().trim_start_matches(statemachine_wire::http::USER_PREFIX).starts_with(PREFIX)
             {
                 return Ok(true);
             }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use http_body_util::Full;
 use replicator_proto::replicator::v1::{self as pb, ErrorReason as Reason};
-use replicator_routes::{exchange::Rejection, wire::status_of_invalid};
 use serde_json::{Value, json};
+use statemachine_wire::http::{Rejection, status_of_invalid};
 use tonic::{
     Code, Status,
     body::Body,
@@ -48,6 +48,11 @@ impl HttpError {
         self.why.to_string()
     }
 
+    /// Returns the sentence that describes the failure.
+    pub(super) fn message(&self) -> &str {
+        self.why["invalid"].as_str().or(self.why["failed"]["message"].as_str()).unwrap_or_default()
+    }
+
     /// Whether the same request may succeed later, or at another node.
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self.status.as_u16(), 429 | 502 | 503 | 504)
@@ -79,6 +84,7 @@ impl From<Rejection> for HttpError {
     fn from(Rejection { status, why }: Rejection) -> Self {
         match StatusCode::from_u16(status) {
             Ok(status) if status.is_client_error() => Self::invalid(status, why),
+            Ok(StatusCode::SERVICE_UNAVAILABLE) => Status::unavailable(why).into(),
             _ => Status::internal(why).into(),
         }
     }

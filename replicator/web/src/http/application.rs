@@ -7,8 +7,8 @@ use std::{
 
 use replicator_calls::current_state;
 use replicator_node::Node;
-use replicator_routes::wire::RouteSettings;
 use replicator_types::ModuleHash;
+use statemachine_wire::http::RouteSettings;
 use tonic::Status;
 
 use crate::interface::Interface;
@@ -42,7 +42,7 @@ impl ModuleDescription {
     }
 
     pub(crate) fn routes(&self) -> Option<&RouteSettings> {
-        self.interface.as_ref()?.routes.as_ref()
+        self.interface.as_ref()?.http.as_ref()
     }
 }
 

@@ -319,6 +319,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn routes_may_have_all_paths_but_those_of_the_endpoints() {
+        use statemachine_wire::http::{NODE_ENDPOINTS, is_reserved};
+        assert_eq!(crate::access::PATHS.map(|(path, _)| path), NODE_ENDPOINTS.map(|name| format!("/v1/{name}")));
+        for path in ["/v1/call/add", "//v1/user/", "/v1/users", "/v1//call/add", "/v1", "/call"] {
+            assert_eq!(is_reserved(path), ApiPath::of(path).is_some(), "{path}");
+        }
+    }
+
+    #[test]
     fn paths_are_decoded_and_routed_to_methods() {
         let of = |method: Method, path| Endpoint::of(&method, path).map_err(|failed| failed.status.as_u16());
         assert_eq!(of(Method::GET, "/v1/query/%67et"), Ok(Endpoint::Query("get".to_owned())));

@@ -1,49 +1,55 @@
 //! Passes whole HTTP requests to a module's *routes*.
 //!
-//! [`Exchange`] encodes the request, and keeps a route's passwords and tokens from the module.
+//! The handler runs in queries on this node, so the HTTP request is never logged. [`Exchange`] has the protocol, and
+//! this file performs its steps.
 
 mod hashing;
-mod response;
+pub(super) mod response;
+mod turns;
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use replicator_calls::current_state;
 use replicator_proto::replicator::v1 as pb;
-use replicator_routes::{
-    digest,
-    exchange::{Exchange, Step, is_query},
-    wire::{Headers, RequestHead, RouteSettings, USER_PREFIX},
-};
 use replicator_types::User;
+use statemachine_wire::http::{
+    Exchange, Hashed, Headers, Progress, RequestHead, RouteSettings, RunHead, Step, USER_PREFIX, is_reserved,
+};
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderMap, Request, StatusCode, Uri, header::ORIGIN, request::Parts},
+    codegen::http::{
+        HeaderMap, Request, StatusCode, Uri,
+        header::{AUTHORIZATION, ORIGIN},
+        request::Parts,
+    },
 };
 use url::Url;
 
-pub(super) use self::hashing::Hashers;
+pub(super) use self::{hashing::Hashers, turns::Turns};
 use super::{
     HttpApi, HttpCaller,
-    answer::{HttpError, HttpResponse, module_answer},
+    answer::{HttpError, HttpResponse},
     arguments::{decoded, text_of},
     calls::time_max,
-    require_interface,
     verification::{Received, Verified},
 };
 use crate::{
-    DEADLINE,
+    DEADLINE, DEADLINE_MAX,
     access::ToRoute,
     browsers::FromPage,
-    credentials::{Credentials, WebhookSender},
+    errors,
+    interface::OUTDATED_ROUTES,
     query,
-    users::AdmittedCaller,
+    users::{AdmittedCaller, bearer_token},
 };
 
-const CREDENTIAL_FOUND: &str = "it has a credential of the node outside of its `tokens`, so the handler gets asterisks";
+/// The pause before the run after a request is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The number of responses to routes' requests, by the status's first digit from 2 to 5.
 static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
@@ -60,11 +66,12 @@ impl HttpApi {
     /// # Errors
     /// If this node can't tell which module is active.
     pub async fn find_route<B>(&self, request: &mut Request<B>) -> Result<(), Status> {
-        if replicator_routes::wire::is_reserved(request.uri().path()) {
+        if is_reserved(request.uri().path()) {
             return Ok(());
         }
         let described = self.application.active_description(&self.node, Instant::now() + DEADLINE).await?;
-        if described.routes().is_some_and(|routes| routes.contains(request.uri().path())) {
+        let mut all = described.interface.iter().flat_map(|interface| interface.http.iter().chain(&interface.routes));
+        if all.any(|routes| routes.contains(request.uri().path())) {
             request.extensions_mut().insert(ToRoute);
         }
         Ok(())
@@ -82,11 +89,12 @@ impl HttpApi {
 
     /// Verifies a request's signature if it needs one, and lets the module's route respond.
     async fn pass_to_route(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
-        let deadline = Instant::now() + time_max(&parts.headers);
-        let described = self.application.active_description(&self.node, deadline).await?;
-        require_interface(&described)?;
-        // The module checks its signed paths itself. Rejecting here keeps the request out of the log, and tells the
-        // operator of a missing table.
+        let state = current_state(&self.node, Instant::now() + time_max(&parts.headers)).await?;
+        let described = self.application.description(&self.node, state.module).await?;
+        if described.interface.as_ref().is_some_and(|interface| interface.has_outdated_routes()) {
+            return Err(Status::unavailable(OUTDATED_ROUTES).into());
+        }
+        // The module checks its signed paths itself. Rejecting here tells the operator of a missing table.
         let declared = || described.routes()?.signed_path(parts.uri.path());
         let signed_path = self.users.signed_path(parts.uri.path()).or_else(declared);
         let received = match self.verify(signed_path.unwrap_or_default(), signed_path.is_some(), parts, body).await? {
@@ -95,107 +103,119 @@ impl HttpApi {
         };
         let settings = described.routes().filter(|routes| routes.contains(parts.uri.path()));
         let settings = settings.ok_or_else(|| Status::unavailable("the module has changed: try again"))?;
-        self.call_route(settings, parts, received).await
-    }
-
-    async fn call_route(
-        &self,
-        settings: &RouteSettings,
-        parts: &Parts,
-        Received { body, mut headers, caller, signing_secret }: Received,
-    ) -> Result<HttpResponse, HttpError> {
-        headers.extend(parts.extensions.get().map(|FromPage(origin)| (ORIGIN, origin.clone())));
-        let url = url_of(&self.users.site(&parts.headers).origin, &parts.uri)?;
-        if !settings.contains(url.path()) {
-            return Err(HttpError::invalid(StatusCode::NOT_FOUND, "the path's dot segments lead out of the routes"));
-        }
-        let head = RequestHead {
-            verb: parts.method.to_string(),
-            origin: url.origin().ascii_serialization(),
-            path: url.path().to_owned(),
-            query: url.query().unwrap_or_default().to_owned(),
-            headers: pairs_of(&headers),
-            ..RequestHead::default()
+        let Received { body, headers, caller, .. } = received;
+        let run = RunHead {
+            request: self.request_head(settings, parts, headers)?,
+            address: parts
+                .extensions
+                .get()
+                .and_then(|from| self.users.caller_address(from, &parts.headers))
+                .map(|it| it.to_string()),
+            seed: base16ct::lower::encode_string(&self.node.environment.random::<32>()),
+            bytes_max: current_state(&self.node, Instant::now() + DEADLINE).await?.request_bytes_max,
+            ..RunHead::default()
         };
-        let mut seed = [0; 32];
-        self.node.environment.entropy.fill(&mut seed);
-        let body = if is_query(&head.verb) { &[] } else { &body[..] };
-        let has_provider = caller.user.as_ref().is_some_and(|user| user.as_str().starts_with("openid:"));
-        let mut exchange = Exchange::of_route(settings, (digest, seed), head, body, has_provider)?;
-
-        // The node's own credentials may still be anywhere in the request. Asterisks keep the encoding valid.
-        let sender = WebhookSender { user: caller.user.as_ref(), signing_secret: signing_secret.as_deref() };
-        let credentials = Credentials::in_webhook(&parts.headers, &sender, &self.node.config().access.logins, &[]);
-        let encode = |exchange: &Exchange<'_>| {
-            let request = exchange.request();
-            credentials.overwrite(&request).inspect(|_| self.warn_of_route(CREDENTIAL_FOUND)).unwrap_or(request)
-        };
-        exchange.warnings.drain(..).for_each(|warning| self.warn_of_route(&warning));
+        let mut exchange = Exchange::new(run, body.into())?;
 
         let user = [USER_PREFIX, caller.user.as_ref().map_or("", User::as_str)].concat();
         let user = User::try_from(user).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut caller = self.caller(caller, parts);
         caller.admitted.user = Some(user);
-        self.exchange(exchange, encode, caller, parts).await
+        let response = self.exchange(&mut exchange, &caller, parts).await;
+        response.map_err(|error| exchange.after_execution(error.message()).map_or(error, HttpError::from))
     }
 
-    /// Calls the module until it responds, and hashes the passwords that it needs in between.
-    pub(super) async fn exchange(
+    fn request_head(
         &self,
-        mut exchange: Exchange<'_>,
-        encode: impl Fn(&Exchange<'_>) -> Vec<u8>,
-        caller: HttpCaller,
+        settings: &RouteSettings,
+        parts: &Parts,
+        mut headers: HeaderMap,
+    ) -> Result<RequestHead, HttpError> {
+        let url = url_of(&self.trusted_origin(&parts.headers), &parts.uri)?;
+        if !settings.contains(url.path()) {
+            return Err(HttpError::invalid(StatusCode::NOT_FOUND, "the path's dot segments lead out of the routes"));
+        }
+        headers.extend(parts.extensions.get().map(|FromPage(origin)| (ORIGIN, origin.clone())));
+        // With a certificate's token, the module could act as its owner, who may be an operator.
+        if bearer_token(&headers).is_some_and(replicator_tls::has_token_form) {
+            headers.remove(AUTHORIZATION);
+        }
+        Ok(RequestHead {
+            verb: parts.method.to_string(),
+            origin: url.origin().ascii_serialization(),
+            path: url.path().to_owned(),
+            query: url.query().unwrap_or_default().to_owned(),
+            headers: pairs_of(&headers),
+            webhook: None,
+        })
+    }
+
+    /// Runs the handler until it responds, and provides what it waits for in between.
+    async fn exchange(
+        &self,
+        exchange: &mut Exchange,
+        caller: &HttpCaller,
         parts: &Parts,
     ) -> Result<HttpResponse, HttpError> {
-        // Reserve the capacity for hashing first, so that a flood of logins is rejected before it reaches the log.
-        let slot = exchange.has_passwords().then(|| self.hashers.reserve(self.hashing_caller(parts))).transpose()?;
+        let (time_max, mut seen_index, mut turn) = (time_max(&parts.headers), None, None);
         loop {
-            let (response, log_index) =
-                self.call(exchange.is_query(), encode(&exchange).into(), &caller, parts).await?;
-            match exchange.receive(&response)? {
-                Step::Hash { need, password } => {
-                    let slot = slot.as_ref().expect("the request has a password");
-                    let hash = slot.hash(&self.node.environment, password.to_owned(), need.hash.clone()).await?;
-                    exchange.add_hash(need, hash);
+            let ran = self.run_handler(exchange, caller, seen_index, time_max).await?;
+            seen_index = Some(ran.log_index);
+            match exchange.receive(&ran.response)? {
+                Step::Respond(head, body) => return Ok(self.with_position(response::of(head, body)?, ran.log_index)),
+                Step::Hash(asked) => {
+                    turn = None;
+                    let slot = self.hashers.reserve(self.hashing_caller(parts))?;
+                    let result = slot.hash(&self.node.environment, asked.clone()).await?;
+                    exchange.add_hash(Hashed { asked, result });
                 }
-                Step::Forward => return Ok(self.with_position(module_answer(response), log_index)),
-                Step::Respond(head, body) => {
-                    exchange.warnings.iter().for_each(|warning| self.warn_of_route(warning));
-                    // A module without the export `rsm_lines` reports the lines of a rolled-back call in its response.
-                    if !head.logs.is_empty() {
-                        self.warn_of_route(&format!("undone with status {}: {}", head.status, head.logs.trim_end()));
+                Step::Execute(request) => {
+                    let executed = self.sessions.execute(caller.clone(), request.into(), time_max).await?;
+                    seen_index = Some(executed.log_index);
+                    exchange.add_reply(&executed.response)?;
+                    match exchange.progress() {
+                        Progress::Pending if turn.is_some() => {}
+                        Progress::Pending => turn = Some(self.turns.wait(&executed.response, time_max).await?),
+                        Progress::Refused | Progress::Executed => turn = None,
                     }
-                    return Ok(self.with_position(response::of(head, body)?, log_index));
                 }
             }
         }
     }
 
-    /// Calls the module once. Returns its response, and the index of the last log entry that the response reflects.
-    async fn call(
+    /// Runs the handler once. The first run sees all acknowledged writes. A later run needs no round trip for that, as
+    /// it only has to see the log up to `seen_index`.
+    async fn run_handler(
         &self,
-        is_query: bool,
-        request: Bytes,
+        exchange: &mut Exchange,
         caller: &HttpCaller,
-        parts: &Parts,
-    ) -> Result<(Bytes, u64), HttpError> {
-        let time_max = time_max(&parts.headers);
-        if !is_query {
-            let executed = self.sessions.execute(caller.clone(), request, time_max).await?;
-            return Ok((executed.response, executed.log_index));
+        seen_index: Option<u64>,
+        time_max: Duration,
+    ) -> Result<pb::QueryResponse, HttpError> {
+        let is_executed = exchange.progress() == Progress::Executed;
+        let deadline = Instant::now() + if is_executed { DEADLINE_MAX } else { time_max };
+        let now_us = self.node.requests.cluster_time(deadline).await;
+        let now_us = now_us.map_err(|error| errors::error_with_details(&self.node, error))?;
+        let consistency = if seen_index.is_some() { pb::Consistency::Session } else { pb::Consistency::Linearizable };
+        let request = pb::QueryRequest {
+            request: Bytes::from(exchange.next_run(now_us)),
+            consistency: consistency.into(),
+            min_log_index: seen_index.unwrap_or_default(),
+            ..pb::QueryRequest::default()
+        };
+        loop {
+            let (user, audience) = (caller.admitted.user.clone(), caller.admitted.audience());
+            match query::query(&self.node, user, audience, caller.id, request.clone(), deadline)
+                .await
+                .map_err(HttpError::from)
+            {
+                // The client can't retry an executed request, so overload must not cost it its response.
+                Err(error) if is_executed && error.is_temporary() && Instant::now() < deadline => {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                ran => return ran,
+            }
         }
-        let request =
-            pb::QueryRequest { request, consistency: pb::Consistency::Linearizable.into(), ..Default::default() };
-        let (user, audience) = (caller.admitted.user.clone(), caller.admitted.audience());
-        let answered = query::query(&self.node, user, audience, caller.id, request, Instant::now() + time_max).await?;
-        Ok((answered.response, answered.log_index))
-    }
-
-    /// Warns the module's author of a problem with a route's request.
-    fn warn_of_route(&self, problem: &str) {
-        let warning = format!("a route's request: {problem}");
-        tracing::warn!("{warning}");
-        self.node.module_log().warn(&warning);
     }
 
     /// Identifies the caller whose share a hash counts against. Anybody can make up `login:` users, so they count as

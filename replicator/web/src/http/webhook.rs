@@ -1,13 +1,12 @@
 //! Passes webhooks to a module: calls from third-party services, in a format that the application doesn't control.
 //!
-//! A webhook is a [route](super::routes) at `/v1/webhook/NAME` whose GET is logged too, and whose user is only its
-//! signer.
+//! A webhook at `/v1/webhook/NAME` is logged whole, also its GET. Its user is only its signer.
 
 use std::time::Instant;
 
 use replicator_node::config::WebhookConfig;
-use replicator_routes::{exchange::Exchange, wire::RequestHead};
-use serde_json::Value;
+use serde_json::json;
+use statemachine_wire::http::{self as wire, Outcome, RequestHead};
 use tonic::{
     body::Body,
     codegen::http::{HeaderMap, HeaderName, StatusCode, header::AUTHORIZATION, request::Parts},
@@ -15,11 +14,11 @@ use tonic::{
 
 use super::{
     HttpApi,
-    answer::{HttpError, HttpResponse},
+    answer::{HttpError, HttpResponse, module_answer},
     application::ModuleDescription,
     calls::time_max,
     require_interface,
-    routes::pairs_of,
+    routes::{pairs_of, response},
     verification::{Received, Verified, read_all_secrets},
 };
 use crate::{
@@ -51,11 +50,17 @@ impl HttpApi {
         let (caller, query, headers, body) = self.redact_webhook(name, parts, received).await;
         let caller = self.caller(caller, parts);
         let (verb, headers, webhook) = (parts.method.to_string(), pairs_of(&headers), Some(name.to_owned()));
-        let exchange = Exchange::of_webhook(RequestHead { verb, query, headers, webhook, ..Default::default() }, body);
-        let is_released = described.routes().is_none();
-        let encode =
-            |exchange: &Exchange<'_>| if is_released { exchange.released_request() } else { exchange.request() };
-        self.exchange(exchange, encode, caller, parts).await
+        let head = RequestHead { verb, query, headers, webhook, ..RequestHead::default() };
+        let request = match interface.routes {
+            Some(_) => wire::encode_request(&head, &body),
+            None => json!({ name: { "webhook": wire::webhook_json(&head, &body) } }).to_string().into(),
+        };
+        let executed = self.sessions.execute(caller, request.into(), time_max).await?;
+        let response = match wire::decode_response(&executed.response) {
+            Some((Outcome::Ok(head) | Outcome::Error(head), body)) => response::of(head, body)?,
+            _ => module_answer(executed.response),
+        };
+        Ok(self.with_position(response, executed.log_index))
     }
 
     /// Removes the node's credentials from a request to the method `name`. Returns the caller, the query, the headers
@@ -118,22 +123,18 @@ impl ModuleDescription {
     /// the module would also run unsigned.
     pub fn find_undeclared(&self, tables: &[WebhookConfig]) -> Option<String> {
         let interface = self.interface.as_ref()?;
-        // Modules of 0.8 can't declare paths, so only the tables protect these.
-        let can_declare = || self.text.parse::<Value>().is_ok_and(|described| described["routes"]["signed"].is_array());
         tables.iter().map(|table| table.method.as_str()).find_map(|name| {
             if interface.method(name).is_some() {
                 return Some(format!("a node has a [[webhook]] for {name}, but {}", ordinary_method(name)));
             }
             let routes = self.routes().filter(|routes| routes.contains(name))?;
-            routes.check_signer(name, Some(name)).err().filter(|_| can_declare()).map(|(_, why)| why)
+            routes.check_signer(name, Some(name)).err().map(|(_, why)| why)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -144,11 +145,10 @@ mod tests {
             ("method = 'later'", json!({ "paths": ["/"], "signed": [] }), None),
             ("path = '/api/paid'", json!({ "paths": ["/api"], "signed": [] }), Some("`signed`")),
             ("path = '/api/paid'", json!({ "paths": ["/api"], "signed": ["/api/paid/"] }), None),
-            ("path = '/api/paid'", json!({ "paths": ["/api"] }), None),
         ] {
             let methods = [&method];
             let text =
-                json!({ "app": "a", "version": "1", "methods": methods, "events": [], "$defs": {}, "routes": routes });
+                json!({ "app": "a", "version": "1", "methods": methods, "events": [], "$defs": {}, "http": routes });
             let text = text.to_string();
             let described = ModuleDescription { interface: Interface::read(&text).unwrap(), text, has_int128: false };
             let tables = [toml::from_str(&format!("{table}\nsignature = 'token'\nsecret_file = 'a'")).unwrap()];

@@ -149,7 +149,7 @@ mod tests {
         for cookie in [Cookie::Login, Cookie::PendingLogin, Cookie::LoginChange, Cookie::LoggedOut, Cookie::Renewal] {
             for prefix in prefixes(&site("https://n1", "/a", false)) {
                 let pair = format!("{prefix}{}=a", cookie.name());
-                assert!(replicator_routes::wire::has_node_cookie(&pair), "{pair}");
+                assert!(statemachine_wire::http::has_node_cookie(&pair), "{pair}");
             }
         }
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use replicator_node::config::WebhookConfig;
-use statemachine_wire::http::longest_prefix;
 use replicator_types::User;
+use statemachine_wire::http::longest_prefix;
 use tonic::{
     Status,
     codegen::http::{

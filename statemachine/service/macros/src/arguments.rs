@@ -7,6 +7,8 @@ use syn::{
     parse::{Parse, ParseStream},
 };
 
+use crate::routes::UPGRADE_STEP;
+
 pub(crate) struct Arguments {
     pub(crate) app: LitStr,
     pub(crate) schema: u32,
@@ -106,8 +108,8 @@ impl Parse for Arguments {
 
 fn parse_route_setting(input: ParseStream<'_>) -> Result<(Ident, ExprArray)> {
     let key: Ident = input.parse()?;
-    if !["paths", "passwords", "tokens", "cookies", "signed"].iter().any(|known| key == known) {
-        return Err(Error::new(key.span(), format!("`{key}` is none of paths, passwords, tokens, cookies and signed")));
+    if key != "paths" && key != "signed" {
+        return Err(Error::new(key.span(), format!("routes take paths and signed, but no `{key}`. {UPGRADE_STEP}")));
     }
     input.parse::<Token![=]>()?;
     Ok((key, input.parse()?))

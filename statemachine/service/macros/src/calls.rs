@@ -33,10 +33,9 @@ pub(crate) fn calls(methods: &[Method], state: &Type) -> Option<Tokens> {
 /// The unused `for<'a>` in the bounds defers that check to the function's call sites.
 fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
     let (name, doc, text) = (&method.name, &method.doc, method.text());
-    let mut returns = method.returns.clone();
-    methods::Named(state).visit_type_mut(&mut returns);
-    Owned.visit_type_mut(&mut returns);
+    let returns = owned_result(method, state);
     let is_request = match method.kind {
+        _ if method.is_internal => return None,
         Kind::Request => true,
         Kind::Query | Kind::Topics => false,
         _ => {
@@ -77,6 +76,14 @@ fn function(method: &Method, state: &Type) -> Option<(Tokens, Tokens)> {
     Some((quote!(#[doc = #doc] #signature), function))
 }
 
+/// Returns the type as which a caller gets the result of `method`.
+pub(crate) fn owned_result(method: &Method, state: &Type) -> Type {
+    let mut returns = method.returns.clone();
+    methods::Named(state).visit_type_mut(&mut returns);
+    Owned.visit_type_mut(&mut returns);
+    returns
+}
+
 /// Replaces reference types by owned types that serde can deserialise, such as `&str` by `String`.
 struct Owned;
 
@@ -85,7 +92,7 @@ impl VisitMut for Owned {
         syn::visit_mut::visit_type_mut(self, kind);
         if let Type::Reference(reference) = kind {
             let referent = &reference.elem;
-            *kind = parse_quote!(<#referent as ::service::testing::Owned>::Owned);
+            *kind = parse_quote!(<#referent as ::service::__private::Owned>::Owned);
         }
     }
 }

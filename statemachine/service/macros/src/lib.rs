@@ -6,6 +6,7 @@ mod calls;
 mod methods;
 mod node_calls;
 mod privacy;
+mod routes;
 mod setup;
 mod tables;
 mod web;
@@ -51,7 +52,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     // Clients may also call the `#[topics]` query.
     let is_of = |method: &Method, kind| method.kind == kind || (method.kind, kind) == (Kind::Topics, Kind::Query);
     let of = |kind: Kind| methods.iter().filter(move |method| is_of(method, kind));
-    let names = |kind| of(kind).map(Method::text).collect::<Vec<_>>();
+    let names = |kind| of(kind).filter(|method| !method.is_internal).map(Method::text).collect::<Vec<_>>();
     let (requests, queries) = (names(Kind::Request), names(Kind::Query));
     let known = [&requests[..], &queries].concat();
     let [request, query, timer] =
@@ -97,7 +98,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     });
     let [node_call, node_described] =
         [node_calls::arm, node_calls::described].map(|generate| methods.iter().filter_map(generate));
-    let routes = node_calls::routes(routes.as_deref(), &methods)?;
+    let (routes, route_calls) = routes::expand(routes.as_deref(), &methods, state)?.unzip();
     let calls = calls::calls(&methods, state);
     let plain = quote!(
         #[allow(unused_imports)]
@@ -106,6 +107,7 @@ fn expand(arguments: &Arguments, item: &mut ItemImpl) -> Result<Tokens> {
     Ok(quote! {
         #timers
         #calls
+        #route_calls
         #(impl ::service::Event for #events { const NAME: &'static str = #event_names; })*
 
         impl ::service::Service for #state {
@@ -229,8 +231,9 @@ fn arm(method: &Method, has_tables: bool) -> Tokens {
             }
         },
     };
+    let guard = method.is_internal.then(|| quote!(if cx.is_from_handler()));
     quote! {
-        #text => {
+        #text #guard => {
             #[derive(::service::__private::serde::Deserialize)]
             #[serde(crate = "::service::__private::serde", deny_unknown_fields, expecting = "an object with the arguments")]
             struct __Arguments { #(#defaults #names: #types),* }
@@ -293,6 +296,7 @@ fn camel(name: &str) -> String {
 fn described(method: &Method) -> Option<Tokens> {
     let (text, doc) = (method.text(), &method.doc);
     let kind = match method.kind {
+        _ if method.is_internal => return None,
         Kind::Request => "request",
         Kind::Query | Kind::Topics => "query",
         _ => return None,

@@ -29,10 +29,8 @@ pub(crate) enum Kind {
     },
     /// `#[logged_in]`: receives the profile of a user who logs in with an OpenID Connect provider.
     LoggedIn,
-    /// `#[routes]`: handles the HTTP requests below the service's paths. It `writes` if it takes `&mut self`.
-    Routes {
-        writes: bool,
-    },
+    /// `#[routes]`: an async function that handles the HTTP requests below the service's paths.
+    Routes,
 }
 
 /// The attributes that mark methods with a special purpose.
@@ -45,11 +43,13 @@ const MARKS: [(&str, Kind); 9] = [
     ("disconnected", Kind::Disconnected),
     ("webhook", Kind::Webhook { unsigned: false }),
     ("logged_in", Kind::LoggedIn),
-    ("routes", Kind::Routes { writes: false }),
+    ("routes", Kind::Routes),
 ];
 
 pub(crate) struct Method {
     pub(crate) kind: Kind,
+    /// Whether the method is a request or a query that only the routes' handler can call.
+    pub(crate) is_internal: bool,
     pub(crate) name: Ident,
     pub(crate) doc: String,
     takes_context: bool,
@@ -95,8 +95,7 @@ pub(crate) fn methods(item: &mut ItemImpl) -> Result<Vec<Method>> {
     for (kind, why) in [
         (Kind::Configure, "only one method can be #[configure]"),
         (Kind::LoggedIn, "only one method can be #[logged_in]"),
-        (Kind::Routes { writes: false }, "only one method with &self can be #[routes]"),
-        (Kind::Routes { writes: true }, "only one method with &mut self can be #[routes]"),
+        (Kind::Routes, "only one function can be #[routes]"),
     ] {
         if let Some(second) = methods.iter().filter(|method| method.kind == kind).nth(1) {
             return Err(Error::new(second.name.span(), why));
@@ -120,13 +119,20 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
         marked => Ok(marked.map(|(kind, _)| kind)),
     };
     let schedule = crate::setup::parse_schedule(attributes);
-    attributes.retain(|attribute| mark(attribute).is_none());
+    let is_internal = attributes.iter().any(|attribute| attribute.path().is_ident("internal"));
+    attributes.retain(|attribute| mark(attribute).is_none() && !attribute.path().is_ident("internal"));
     let schedule = schedule?;
     let receiver = signature.receiver().map(|receiver| match receiver.kind {
         syn::ReceiverKind::Reference(_, _, mutability) => (true, mutability.is_some()),
         _ => (false, receiver.mutability.is_some()),
     });
     let kind = match (marked?, receiver) {
+        (Some(_), _) if is_internal => return fault("only a request or a query can be #[internal]"),
+        (Some(Kind::Routes), None) if signature.asyncness.is_some() && signature.inputs.len() == 2 => Kind::Routes,
+        (Some(Kind::Routes), _) => {
+            let form = "write `#[routes] async fn routes(cx: &Route<Self>, request: HttpRequest)`";
+            return fault(&format!("{form}. {}", crate::routes::UPGRADE_STEP));
+        }
         (Some(Kind::Init), None) => Kind::Init,
         (Some(Kind::Init), _) => return fault("#[init] makes the state, so it takes no self"),
         (None, None) => {
@@ -135,7 +141,6 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
             );
         }
         (_, None | Some((false, _))) => return fault("a method takes &mut self or &self"),
-        (Some(Kind::Routes { .. }), Some((true, writes))) => Kind::Routes { writes },
         (Some(Kind::Topics), Some((true, false))) => Kind::Topics,
         (Some(Kind::Topics), _) => return fault("#[topics] only reads, so it takes &self"),
         (Some(kind), Some((true, true))) => kind,
@@ -143,11 +148,11 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
         (None, Some((true, true))) => Kind::Request,
         (None, _) => Kind::Query,
     };
-    if signature.asyncness.is_some() || !signature.generics.params.is_empty() {
+    if (signature.asyncness.is_some() && kind != Kind::Routes) || !signature.generics.params.is_empty() {
         return fault("a method of a service is neither async nor generic");
     }
     let (mut takes_context, mut takes_answer, mut arguments) = (false, false, Vec::new());
-    for input in &signature.inputs {
+    for input in signature.inputs.iter().filter(|_| kind != Kind::Routes) {
         let FnArg::Typed(input) = input else { continue };
         match (&*input.ty, &*input.pat) {
             (Type::Reference(reference), _) if is(&reference.elem, "Context") && arguments.is_empty() => {
@@ -185,7 +190,6 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
             return fault("#[topics] takes the topic, and returns whether cx.user() may follow it");
         }
         Kind::Webhook { .. } if arguments.len() != 1 => return fault("#[webhook] takes one argument, a Webhook"),
-        Kind::Routes { .. } if arguments.len() != 1 => return fault("#[routes] takes one argument, an HttpRequest"),
         Kind::LoggedIn if arguments.len() != 1 => return fault("#[logged_in] takes one argument, a Profile"),
         Kind::Timer if schedule.is_some() && (takes_answer || !arguments.is_empty()) => {
             return fault("a timer with a schedule takes the context alone");
@@ -200,7 +204,7 @@ fn method(function: &mut ImplItemFn, state: &Type) -> Result<Method> {
     }
     let (name, doc, returns) = (signature.ident.clone(), doc(attributes), returns(&signature.output));
     let uses_self = crate::tables::mentions_self(quote!(#block));
-    Ok(Method { kind, name, doc, takes_context, takes_answer, arguments, returns, uses_self, schedule })
+    Ok(Method { kind, is_internal, name, doc, takes_context, takes_answer, arguments, returns, uses_self, schedule })
 }
 
 /// Whether the last segment of the type's path is `name`.

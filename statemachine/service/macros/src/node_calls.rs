@@ -1,48 +1,10 @@
-//! Generates the code for the methods that nodes call and clients don't: `#[routes]`, `#[webhook]` and `#[logged_in]`.
+//! Generates the code for the methods that nodes call and clients don't: `#[webhook]` and `#[logged_in]`.
 
-use proc_macro2::{Span, TokenStream as Tokens};
+use proc_macro2::TokenStream as Tokens;
 use quote::quote;
-use syn::{Error, ExprArray, Ident, Result, Type};
+use syn::Type;
 
 use crate::methods::{Kind, Method};
-
-/// Generates the items of the trait `Service` for routes, from the `settings` in `routes(…)` and the handlers.
-pub(crate) fn routes(settings: Option<&[(Ident, ExprArray)]>, methods: &[Method]) -> Result<Tokens> {
-    let handlers: Vec<_> = methods.iter().filter(|method| matches!(method.kind, Kind::Routes { .. })).collect();
-    let has_paths = |settings: &&[(Ident, ExprArray)]| settings.iter().any(|(key, _)| key == "paths");
-    let Some(settings) = settings.filter(has_paths).filter(|_| !handlers.is_empty()) else {
-        let why = "routes need both #[service(routes(paths = [\"/api\"]))] and a method that is marked #[routes]";
-        let is_unused = settings.is_none() && handlers.is_empty();
-        return if is_unused { Ok(Tokens::new()) } else { Err(Error::new(Span::call_site(), why)) };
-    };
-    let settings = settings.iter().map(|(key, list)| quote!(settings.#key = #list.map(<str>::to_owned).into();));
-    let functions = handlers.into_iter().map(|method| {
-        let (name, cx, uses_self) = (&method.name, method.context(), method.uses_self);
-        let signature = match method.kind {
-            Kind::Routes { writes: true } => quote! {
-                const ROUTES_USE_FIELDS: bool = #uses_self && ::core::mem::size_of::<Self>() > 0;
-                fn write_route(&mut self, cx: &mut ::service::Context, request: ::service::HttpRequest)
-            },
-            _ => quote!(fn read_route(&self, cx: &mut ::service::Context, request: ::service::HttpRequest)),
-        };
-        quote! {
-            #signature -> ::service::Response {
-                #[allow(unused_imports)]
-                use ::service::__private::Plain as _;
-                ::service::Response::of_result(::service::__private::Returned(self.#name(#cx request)).result())
-            }
-        }
-    });
-    Ok(quote! {
-        fn routes() -> ::core::option::Option<::service::http::wire::RouteSettings> {
-            let mut settings = ::service::http::wire::RouteSettings::default();
-            #(#settings)*
-            ::core::option::Option::Some(settings)
-        }
-
-        #(#functions)*
-    })
-}
 
 /// Generates the match arm that reads a method's argument, checks that a node has sent it, and calls the method.
 pub(crate) fn arm(method: &Method) -> Option<Tokens> {

@@ -18,11 +18,12 @@ pub(crate) fn check_topics(events: &[Path], methods: &[Method]) -> Result<()> {
     Err(Error::new_spanned(event, why))
 }
 
-/// Checks the names of the requests' arguments, and generates `Service::check_arguments`, which checks their fields.
+/// Checks the names of the logged arguments, and generates `Service::check_arguments`, which checks their fields. The
+/// arguments of an internal query are logged with the handler's request.
 pub(crate) fn check_arguments(methods: &[Method], fit_for_log: &[String]) -> Result<Tokens> {
     let fit_for_log: Vec<&str> = fit_for_log.iter().map(String::as_str).collect();
     let mut checks = Vec::new();
-    for request in methods.iter().filter(|method| method.kind == Kind::Request) {
+    for request in methods.iter().filter(|method| method.kind == Kind::Request || method.is_internal) {
         for (argument, kind) in &request.arguments {
             let (method, name) = (request.text(), unraw(argument));
             check_name(&method, &name, &fit_for_log).map_err(|why| Error::new(argument.span(), why))?;

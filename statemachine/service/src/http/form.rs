@@ -1,5 +1,4 @@
-//! Parses URL-encoded and multipart forms (RFC 7578). Nodes compile this file too: if a node and a module disagreed on
-//! a form's fields, a password could reach the log.
+//! Parses multipart forms (RFC 7578).
 
 use std::ops::Range;
 
@@ -20,31 +19,9 @@ pub struct Part {
     pub content: Range<usize>,
 }
 
-/// Returns the decoded name of each field in `a=1&b=2`, and the position of its encoded value.
-pub fn fields(form: &[u8]) -> impl Iterator<Item = (String, Range<usize>)> {
-    let mut next = 0;
-    form.split(|byte| *byte == b'&').filter_map(move |pair| {
-        let (start, end) = (next, next + pair.len());
-        next = end + 1;
-        let name = pair.split(|byte| *byte == b'=').next().filter(|_| !pair.is_empty())?;
-        Some((String::from_utf8_lossy(&decode(name, b' ')).into_owned(), end.min(start + name.len() + 1)..end))
-    })
-}
-
-/// Decodes percent escapes, and replaces `+` by `plus`.
-pub fn decode(text: &[u8], plus: u8) -> Vec<u8> {
-    let text = Vec::from_iter(text.iter().map(|&byte| if byte == b'+' { plus } else { byte }));
-    percent_decode(&text).collect()
-}
-
-/// Returns a `Content-Type` without its parameters, in lower case.
-pub fn essence(content_type: &str) -> String {
-    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
-}
-
 /// Returns a parameter of a header such as `form-data; name="a"`. Browsers escape a quote as `%22`, other clients with
 /// a backslash.
-pub fn parameter(header: &str, wanted: &str) -> Option<String> {
+fn parameter(header: &str, wanted: &str) -> Option<String> {
     let mut rest = header.split_once(';')?.1;
     loop {
         let (name, after) = rest.split_once('=')?;

@@ -2,6 +2,7 @@
 
 use std::mem::take;
 
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
@@ -16,7 +17,7 @@ use crate::context::json;
 /// Everything else is logged, including passwords: let people log in with accounts, a provider or routes instead.
 pub type Webhook = HttpRequest;
 
-/// An HTTP request to a method that is marked `#[routes]` or `#[webhook]`.
+/// An HTTP request to a function that is marked `#[routes]` or `#[webhook]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HttpRequest {
@@ -94,11 +95,11 @@ impl HttpRequest {
     /// Returns the decoded segments of the path: `["api", "notes", "a b"]`.
     #[must_use]
     pub fn segments(&self) -> Vec<String> {
-        self.path.split('/').skip(1).map(|segment| decoded(segment.as_bytes(), b'+')).collect()
+        self.path.split('/').skip(1).map(|segment| percent_decode_str(segment).decode_utf8_lossy().into()).collect()
     }
 
     /// Whether the node has verified a webhook's signature. Always true in a `#[webhook]` method that isn't `unsigned`.
-    /// A route learns of a signature from [`Context::user`](crate::Context::user).
+    /// A route learns of a signature from [`Route::user`](crate::Route::user).
     #[must_use]
     pub fn is_signed(&self) -> bool {
         self.is_signed
@@ -250,7 +251,7 @@ impl Response {
         Self { status: Some(status), ..self }
     }
 
-    /// Adds a header. If it is invalid, the client gets 500: a route is rolled back, but a webhook's changes stay.
+    /// Adds a header. If it is invalid, the client gets 500, and the call's changes stay.
     ///
     /// A connection-level header, such as `content-length`, is invalid for a webhook, and dropped for a route.
     #[must_use]
@@ -326,9 +327,5 @@ impl TryFrom<EncodedBody> for Body {
 
 /// Decodes a form, or the query of a URL: `a=1&b=2`.
 fn pairs(text: &[u8]) -> impl Iterator<Item = (String, String)> {
-    form::fields(text).map(|(name, value)| (name, decoded(&text[value], b' ')))
-}
-
-fn decoded(text: &[u8], plus: u8) -> String {
-    String::from_utf8_lossy(&form::decode(text, plus)).into_owned()
+    form_urlencoded::parse(text).into_owned()
 }

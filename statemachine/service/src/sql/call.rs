@@ -152,6 +152,7 @@ pub(super) fn select(database: Option<Rc<Database>>) {
 
 /// Returns the database of the current call.
 pub(super) fn database() -> Rc<Database> {
+    crate::http::note_read();
     CALL.with(|call| call.database.borrow().clone())
         .or_else(super::tables::create_scratch_database)
         .expect("SQL runs only in a service with #[service(tables = \"…\")], or in `Harness::with_tables`")

@@ -94,11 +94,6 @@ impl Tables {
         self.0.as_ref().map(|store| store.select(Scope::of_query(time_us, [0; 16])))
     }
 
-    /// Whether the current call of the service `S` has changed no table.
-    pub(crate) fn has_only_read<S: Service>() -> bool {
-        S::TABLES.is_none() || call::has_only_read()
-    }
-
     /// Commits a call's transaction, and stores its time in `last_call_us`. If the commit fails, aborts the call.
     pub(crate) fn commit(&mut self, scope: Option<Scope>, last_call_us: &mut i64) {
         let (Some(store), Some(_scope)) = (&mut self.0, scope) else { return };

@@ -1,6 +1,6 @@
 //! Decides whether a new version of a service loses data when it decodes JSON that an older version has stored.
 //!
-//! The TypeScript engine also compiles this file, and applies the same rule to the stored values of workflow runs.
+//! The TypeScript engine applies the same rule to the stored values of workflow runs.
 
 use serde_json::Value;
 
@@ -9,11 +9,7 @@ use serde_json::Value;
 ///
 /// `converted` is `stored` after a round trip through the new version's types: decoded, then encoded again. `is_alias`
 /// tells whether the decoder accepts one spelling of a field's name for another.
-pub(crate) fn dropped_fields<'a>(
-    stored: &'a Value,
-    converted: &Value,
-    is_alias: fn(&str, &str) -> bool,
-) -> Vec<&'a str> {
+pub fn dropped_fields<'a>(stored: &'a Value, converted: &Value, is_alias: fn(&str, &str) -> bool) -> Vec<&'a str> {
     let mut dropped = Vec::new();
     match stored {
         Value::Object(fields) => {

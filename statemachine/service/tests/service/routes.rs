@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use service::{Context, HttpRequest, Response, User, service, testing::Harness};
+use service::{Context, HttpRequest, Response, Route, SessionId, User, service, testing::Harness};
 
 #[derive(Default, Serialize, Deserialize)]
 struct Door {
@@ -12,76 +12,150 @@ struct Door {
     knocks: u32,
 }
 
-#[service(app = "door", routes(paths = ["/"], passwords = ["password"], tokens = ["key"], signed = ["/bell"]))]
+#[service(app = "door", routes(paths = ["/"], signed = ["/bell"]))]
 impl Door {
-    #[routes]
-    fn read(&self, cx: &Context, request: HttpRequest) -> Result<String, Response> {
-        let has_password = request.parameter("password").is_some_and(|given| cx.check_password(&given, &self.hash));
-        match has_password || request.header("key").is_some_and(|key| self.tokens.contains(key)) {
-            true => Ok(format!("{:?} {:?}", request.segments(), cx.user())),
-            false => Err(Response::default().with_status(401)),
-        }
+    #[internal]
+    fn lock(&mut self, hash: String) {
+        self.hash = hash;
     }
 
-    #[routes]
-    fn write(&mut self, cx: &mut Context, request: HttpRequest) -> Response {
+    #[internal]
+    fn hash(&self) -> &str {
+        &self.hash
+    }
+
+    #[internal]
+    fn add_token(&mut self, hash: String) {
+        self.tokens.insert(hash);
+    }
+
+    #[internal]
+    fn drop_token(&mut self, hash: String) {
+        self.tokens.remove(&hash);
+    }
+
+    #[internal]
+    fn has_token(&self, cx: &mut Context, hash: String) -> bool {
+        cx.random(); // This must not shift the handler's random numbers.
+        self.tokens.contains(&hash)
+    }
+
+    #[internal]
+    fn knock(&mut self, cx: &Context, sound: Vec<u8>) -> Result<(u32, Option<User>), String> {
         self.knocks += 1;
+        if sound == b"bang" { Err("too loud".to_owned()) } else { Ok((self.knocks, cx.user())) }
+    }
+
+    #[internal]
+    fn echo(&mut self, bytes: usize) -> String {
+        self.knocks += 1;
+        "a".repeat(bytes)
+    }
+
+    #[internal]
+    fn draw(&self, cx: &mut Context) -> u64 {
+        rand::Rng::next_u64(cx.random())
+    }
+
+    #[routes]
+    async fn routes(cx: &Route<Self>, request: HttpRequest) -> Result<Response, String> {
+        let (text, key) = (String::from_utf8_lossy(request.body()), request.header("key").unwrap_or_default());
+        let knock = async || cx.scope(key).knock(request.body().to_vec()).await;
         match request.path() {
-            "/lock" => self.hash = cx.hash_password(&request.field("password").unwrap_or_default()),
-            "/forgotten" => self.hash = cx.hash_password(&request.field("pin").unwrap_or_default()),
-            "/key" => return self.hand_out(cx.new_token()).into(),
-            "/mailed" => drop(self.hand_out(cx.new_token())),
-            "/header" => return Response::default().with_header("x-echo", &request.field("echo").unwrap_or_default()),
-            _ => {
-                request.parameter("keep").inspect(|_| cx.keep_changes());
-                return Response::new("image/gif", request.body()).with_status(418);
+            "/lock" => cx.lock(cx.hash_password(&text).await).await,
+            "/login" if cx.check_password(&text, &cx.hash().await).await => {
+                let (token, hash) = cx.new_token();
+                cx.add_token(hash).await;
+                return Ok(token.into());
             }
+            "/logout" if cx.has_token(cx.hash_token(key)).await => {
+                cx.drop_token(cx.hash_token(key)).await;
+                return Ok(cx.has_token(cx.hash_token(key)).await.to_string().into());
+            }
+            "/login" | "/logout" => return Ok(Response::default().with_status(401)),
+            "/peek" if cx.state().knocks == 0 => drop(knock().await),
+            "/twice" => drop((knock().await, knock().await)),
+            "/echo" => return Ok(cx.echo(text.parse().unwrap_or_default()).await.into()),
+            "/chance" => drop((cx.draw().await, knock().await)),
+            "/forever" => std::future::pending().await,
+            "/header" => return Ok(Response::default().with_header("x-echo", &format!("{text}{:?}", knock().await))),
+            _ => return Ok(Response::json(&(knock().await?, cx.state().knocks)).with_status(418)),
         }
-        self.knocks.to_string().into()
+        Ok(Response::default())
     }
 }
 
-impl Door {
-    fn hand_out(&mut self, token: String) -> String {
-        self.tokens.insert(token.clone());
-        token
-    }
-}
-
-fn post(target: &str, body: &str) -> HttpRequest {
+fn post(target: &str, body: impl Into<Vec<u8>>) -> HttpRequest {
     HttpRequest::to_route("POST", target, body)
+}
+
+fn text(response: &Response) -> (u16, &str) {
+    (response.status.unwrap_or_default(), str::from_utf8(response.body()).expect("the body is text"))
 }
 
 #[test]
 fn password_and_token_open_the_door_and_stay_out_of_the_state() {
     let mut door = Harness::<Door>::new();
-    assert_eq!(door.fetch(None, &post("/lock", "password=open+sesame")).body(), b"1");
-    let key = String::from_utf8(door.fetch(None, &post("/key", "")).body().to_vec()).unwrap();
-    let get = |target| HttpRequest::to_route("GET", target, "");
-    let opened = door.fetch(&User::from("account:1"), &get("/a%2Fb/c").with_header("Key", &key));
-    assert_eq!(opened.body(), br#"["a/b", "c"] Some(User("account:1"))"#);
-    let statuses = ["/?password=open+sesame", "/?password=open+barley"].map(|it| door.fetch(None, &get(it)).status);
-    assert_eq!(statuses, [Some(200), Some(401)]);
-    assert!(!door.state().tokens.contains(&key));
+    door.fetch(None, &post("/lock", "open sesame"));
+    assert_eq!(door.fetch(None, &post("/login", "open barley")).status, Some(401));
+    let login = door.fetch(None, &post("/login", "open sesame"));
+    let (state, key) = (serde_json::to_string(door.state()).unwrap(), text(&login).1);
+    assert!(key.len() == 43 && !state.contains(key) && !state.contains("sesame"), "{key} {state}");
+    // The run after the request still passes the check before it, and a later query sees the request's change.
+    let logout = post("/logout", "").with_header("Key", key);
+    assert_eq!(text(&door.fetch(None, &logout)), (200, "false"));
+    assert_eq!(door.fetch(None, &logout).status, Some(401));
 }
 
 #[test]
-fn error_status_undoes_a_request_unless_it_keeps_its_changes() {
-    let mut door = Harness::<Door>::new();
-    assert_eq!(door.fetch(None, &HttpRequest::to_route("PUT", "/", [0xff])).body(), [0xff]);
-    let long = door.fetch(None, &post("/", &"a".repeat(5_000)));
-    assert!(long.status == Some(418) && long.body().starts_with(b"this error's response is too long"), "{long:?}");
-    assert_eq!(door.state().knocks, 0);
-    assert_eq!(door.fetch(None, &post("/?keep", &"a".repeat(5_000))).body().len(), 5_000);
-    assert_eq!(door.state().knocks, 1);
+fn token_has_the_hash_that_0_8_has_stored() {
+    // By `printf token:abc | openssl dgst -sha256 -binary | basenc --base64url`
+    assert_eq!(service::http::hash_token("abc"), "_fConEuGw-YqYkQYjYVAgyY0M58XznNRBB43vmjnN8U");
 }
 
 #[test]
-fn each_caller_has_idempotency_keys_of_its_own() {
+fn refusal_undoes_a_request_and_a_status_does_not() {
     let mut door = Harness::<Door>::new();
-    let request = |key| post("/lock", "password=a").with_header("idempotency-key", "1").with_header("key", key);
-    let knocks = ["ann", "bob", "ann"].map(|key| door.fetch(None, &request(key)).body()[0]);
+    assert_eq!(text(&door.fetch(None, &post("/", "bang"))), (400, "too loud"));
+    assert_eq!(text(&door.fetch(&User::from("account:1"), &post("/", ""))), (418, r#"[[1,"account:1"],1]"#));
+}
+
+#[test]
+fn key_belongs_to_its_scope_and_to_its_arguments() {
+    let mut door = Harness::<Door>::new();
+    let request = |scope, sound| post("/", sound).with_header("idempotency-key", "1").with_header("key", scope);
+    let knocks = ["ann", "bob", "ann"].map(|scope| door.fetch(None, &request(scope, "tap")).body()[2]);
     assert_eq!(&knocks, b"121");
+    assert_eq!(door.fetch(None, &request("ann", "rap")).status, Some(422));
+    let renewed_token = User::from("login:1");
+    assert_eq!(door.fetch(&renewed_token, &request("ann", "tap")).body()[2], b'1');
+    assert_eq!(door.state().knocks, 2);
+}
+
+#[test]
+fn request_whose_query_keeps_changing_is_never_executed() {
+    let mut door = Harness::<Door>::new();
+    let response = door.fetch(None, &post("/chance", ""));
+    assert!(matches!(text(&response), (503, why) if why.contains("the query draw has changed")), "{response:?}");
+    assert_eq!(door.state().knocks, 0);
+}
+
+#[test]
+fn client_reaches_neither_internal_methods_nor_the_handler() {
+    let mut door = Harness::<Door>::new();
+    for call in [r#"{"knock": {"sound": []}}"#, r#"{"hash": {}}"#, r#"{"$http":{"request": {"verb": "POST"}}}"#] {
+        for result in [door.call::<()>(SessionId::default(), call), door.query(call)] {
+            assert!(result.is_err_and(|why| !why.to_string().contains("lock")), "{call}");
+        }
+    }
+}
+
+#[test]
+fn body_near_the_limit_is_taken_whole_or_rejected_before_the_request() {
+    let mut door = Harness::<Door>::new();
+    assert_eq!(door.fetch(None, &post("/", vec![0xff; 1_000_000])).status, Some(418));
+    assert_eq!(door.fetch(None, &post("/", vec![0xff; (1 << 20) - 1_000])).status, Some(413));
+    assert_eq!(door.state().knocks, 1);
 }
 
 #[test]
@@ -96,29 +170,30 @@ fn signed_path_runs_only_for_its_signer() {
         (Some("webhook:token#/bell"), "/bell/back", 418),
         (None, "/bells", 418),
     ] {
-        let (user, request) = (user.map(User::from), post(&format!("{path}?keep"), ""));
-        assert_eq!(door.fetch(user.as_ref(), &request).status, Some(status), "{user:?} {path}");
+        assert_eq!(door.fetch(user.map(User::from).as_ref(), &post(path, "")).status, Some(status), "{user:?} {path}");
     }
     assert_eq!(door.state().knocks, 2);
     assert!(door.fetch(None, &HttpRequest::to_route("GET", "/bell", "")).body().ends_with(b"a node has checked"));
 }
 
 #[test]
-#[should_panic = "among the `passwords`"]
-fn undeclared_password_is_a_fault() {
-    Harness::<Door>::new().fetch(None, &post("/forgotten", "pin=1234"));
-}
-
-#[test]
-#[should_panic = "invalid header \"x-echo\""]
-fn response_that_the_node_cannot_send_is_a_fault() {
+fn response_that_the_node_cannot_send_says_that_the_request_was_executed() {
     let mut door = Harness::<Door>::new();
-    assert_eq!(door.fetch(None, &post("/header", "echo=%C3%BC%09a")).header("x-echo"), Some("ü\ta"));
-    door.fetch(None, &post("/header", "echo=a%0Ab"));
+    assert_eq!(door.fetch(None, &post("/header", "ü\t")).header("x-echo"), Some("ü\tOk((1, None))"));
+    let why = r#"the request was executed, but has no response: the response has an invalid header "x-echo""#;
+    assert_eq!(text(&door.fetch(None, &post("/header", "a\nb"))), (500, why));
 }
 
 #[test]
-#[should_panic = "must be in the response"]
-fn token_that_no_client_gets_is_a_fault() {
-    Harness::<Door>::new().fetch(None, &post("/mailed", ""));
+fn breach_of_a_rule_is_a_fault_that_names_it() {
+    for (request, cause) in [
+        (post("/peek", ""), "has read data itself before it calls knock"),
+        (post("/twice", ""), "knock is its second"),
+        (post("/echo", "1048576"), "the result has 1048585 bytes"),
+        (post("/forever", ""), "something that never comes"),
+        (HttpRequest::to_route("GET", "/", ""), "a GET changes nothing"),
+    ] {
+        let panic = std::panic::catch_unwind(|| Harness::<Door>::new().fetch(None, &request)).unwrap_err();
+        assert!(panic.downcast_ref::<String>().is_some_and(|why| why.contains(cause)), "{cause}");
+    }
 }

@@ -54,7 +54,7 @@ export function start(definition, { config, time, recording } = {}) {
    *   Promise<{ status: number, headers: string[][], body: Uint8Array }>}
    */
   async function exchange(user, head, body) {
-    const routes = { ...definition.routes, fetch: undefined };
+    const routes = { paths: definition.routes?.paths };
     const response = Object(await act({ http: { user, routes, head, body_hex: body.toHex() } }));
     return { ...response, body: Uint8Array.fromHex(response.body_hex) };
   }

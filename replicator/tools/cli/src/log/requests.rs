@@ -171,7 +171,13 @@ fn outcome(result: Result<&RequestResult, &RequestRefusal>) -> (&'static str, Re
         Err(trap) => ("trapped", ResponseBody::Value(trap.to_string().into())),
         Ok(response) => {
             let answer = read_response(response).unwrap_or_default();
-            let named = [("ok", "ok"), ("error", "refused"), ("invalid", "invalid"), ("needs", "needs a hash")];
+            let named = [
+                ("ok", "ok"),
+                ("error", "refused"),
+                ("invalid", "invalid"),
+                ("stale", "stale"),
+                ("needs", "needs a hash"),
+            ];
             let found = named.into_iter().find_map(|(name, word)| Some((word, answer.get(name)?.clone())));
             match (found, result) {
                 (Some((word, value)), _) => (word, ResponseBody::Value(value)),

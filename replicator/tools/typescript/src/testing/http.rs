@@ -1,17 +1,15 @@
-//! Plays a node's part in a test's HTTP request to a route or a webhook, with deterministic random texts.
+//! Plays a node's part in a test's HTTP request to a route or a webhook, with deterministic random numbers.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use base16ct::{lower::encode_string, mixed::decode_vec};
-use replicator_routes::{
-    digest,
-    exchange::{Exchange, Rejection, Step},
-    passwords,
-    wire::{self, RequestHead, RouteSettings},
-};
+use replicator_machine::Limits;
 use replicator_types::User;
+use replicator_web::passwords;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use statemachine_wire::http::{
+    self as wire, Exchange, Hashed, Outcome, Rejection, RequestHead, ResponseHead, RouteSettings, RunHead, Step,
+};
 
 use super::service::{Fault, Service};
 
@@ -26,45 +24,54 @@ pub(super) struct HttpRequest {
 impl HttpRequest {
     /// Returns the response's `status`, `headers` and `body_hex`.
     pub(super) fn send(self, service: &mut Service) -> Result<Value> {
-        let Self { mut user, routes, head, body_hex } = self;
+        let Self { user, routes, head, body_hex } = self;
         let body = decode_vec(body_hex)?;
-        service.http_requests += 1;
-        let seed: [u8; 32] = Sha256::digest(service.http_requests.to_be_bytes()).into();
-        let is_webhook = head.webhook.is_some();
-        let mut exchange = if is_webhook {
-            Exchange::of_webhook(head, body)
-        } else {
-            ensure!(routes.contains(&head.path), "{} isn't among the `paths` of the service's routes", head.path);
-            user = Some([wire::USER_PREFIX, &user.unwrap_or_default()].concat());
-            match Exchange::of_route(&routes, (digest, seed), head, &body, false) {
-                Ok(exchange) => exchange,
-                Err(Rejection { status, why }) => return Ok(invalid(status, json!({ "invalid": why }).to_string())),
+        if head.webhook.is_some() {
+            let user = user.map(User::try_from).transpose()?;
+            let reply = service.call(false, user, None, wire::encode_request(&head, &body).into())?;
+            return match wire::decode_response(&reply) {
+                Some((Outcome::Ok(head) | Outcome::Error(head), body)) => Ok(response(&head, &body)),
+                _ => bail!("{}", String::from_utf8_lossy(&reply)),
+            };
+        }
+        ensure!(routes.contains(&head.path), "{} isn't among the `paths` of the service's routes", head.path);
+        let user = User::try_from([wire::USER_PREFIX, &user.unwrap_or_default()].concat())?;
+        call_route(service, &user, head, body).or_else(|error| match error.downcast()? {
+            Rejection { status: 500, why } => Err(Fault(why).into()),
+            Rejection { status, why } => {
+                let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+                let head = ResponseHead { status, headers, ..ResponseHead::default() };
+                Ok(response(&head, json!({ "invalid": why }).to_string().as_bytes()))
             }
-        };
-        let user = user.map(User::try_from).transpose()?;
-        loop {
-            let response = service.call(exchange.is_query(), user.clone(), None, exchange.request().into())?;
-            match exchange.receive(&response).map_err(|fault| Fault(fault.why))? {
-                Step::Forward => {
-                    ensure!(!is_webhook, "{}", String::from_utf8_lossy(&response));
-                    return Ok(invalid(wire::status_of_invalid(&response), response));
-                }
-                Step::Hash { need, password } => {
-                    let hash = passwords::hash(password, need.hash.as_deref(), std::array::from_fn(|at| seed[at]));
-                    exchange.add_hash(need, hash.map_err(|fault| Fault(fault.why))?);
-                }
-                Step::Respond(head, body) => {
-                    service.logs.extend(head.logs.lines().map(str::to_owned).chain(exchange.warnings));
-                    return Ok(
-                        json!({ "status": head.status, "headers": head.headers, "body_hex": encode_string(&body) }),
-                    );
-                }
+        })
+    }
+}
+
+fn call_route(service: &mut Service, user: &User, request: RequestHead, body: Vec<u8>) -> Result<Value> {
+    service.http_requests += 1;
+    let number = u128::from(service.http_requests);
+    let run = RunHead {
+        request,
+        address: Some("127.0.0.1".to_owned()),
+        seed: format!("{number:x}"),
+        bytes_max: Limits::default().request_bytes.into(),
+        ..RunHead::default()
+    };
+    let mut exchange = Exchange::new(run, body)?;
+    loop {
+        let query = exchange.next_run(service.time_us);
+        let mut call = |is_query, bytes: Vec<u8>| service.call(is_query, Some(user.clone()), None, bytes.into());
+        match exchange.receive(&call(true, query)?)? {
+            Step::Respond(head, body) => return Ok(response(&head, &body)),
+            Step::Execute(request) => exchange.add_reply(&call(false, request)?)?,
+            Step::Hash(asked) => {
+                let result = passwords::hash(&asked.password, asked.hash.as_deref(), number.to_le_bytes())?;
+                exchange.add_hash(Hashed { asked, result });
             }
         }
     }
 }
 
-/// Returns a node's own response to an invalid request.
-fn invalid(status: u16, json: impl AsRef<[u8]>) -> Value {
-    json!({ "status": status, "headers": [["content-type", "application/json"]], "body_hex": encode_string(json.as_ref()) })
+fn response(head: &ResponseHead, body: &[u8]) -> Value {
+    json!({ "status": head.status, "headers": head.headers, "body_hex": encode_string(body) })
 }

@@ -45,7 +45,7 @@ pub fn limits_line(limits: &Limits) -> String {
 /// If the answer is neither JSON nor MessagePack.
 pub fn parse_answer(answer: &[u8]) -> Result<Value> {
     if answer.starts_with(b"{") {
-        return replicator_routes::wire::read_response(answer).context("the answer is no valid JSON");
+        return statemachine_wire::http::read_response(answer).context("the answer is no valid JSON");
     }
     Ok(rmp_serde::from_slice(answer)?)
 }

@@ -56,7 +56,7 @@ pub(super) enum Action {
 pub(super) struct Service {
     machine: Machine,
     next_index: u64,
-    time_us: i64,
+    pub(super) time_us: i64,
     /// The open sessions, each with its last sequence number.
     sessions: BTreeMap<SessionId, u64>,
     events: Vec<Push>,

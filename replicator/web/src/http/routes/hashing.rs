@@ -11,16 +11,16 @@ use std::{
 
 use replicator_environment::Environment;
 use replicator_node::CallerId;
-use replicator_routes::passwords;
 use replicator_scheduler::{Amount, Slots};
+use statemachine_wire::http::Password;
 use tokio::sync::{self, Semaphore, oneshot};
 use tonic::Status;
 
-use crate::http::HttpError;
+use crate::{http::HttpError, passwords};
 
-/// Limit on concurrent requests with passwords, not counting the reserve of [`Slots`].
+/// Limit on the hashes that wait or run, not counting the reserve of [`Slots`].
 const REQUESTS_MAX: usize = 128;
-/// Each thread needs up to 64 MiB.
+/// Each thread needs up to 256 MiB, for an imported hash.
 const THREADS_MAX: usize = 4;
 const QUEUES: usize = 256;
 
@@ -34,7 +34,7 @@ struct Capacity {
     threads: Arc<Semaphore>,
 }
 
-/// Permit for one in-flight request with passwords, released on drop.
+/// Permit for one hash, released on drop.
 pub(super) struct Slot(Arc<Capacity>, CallerId);
 
 impl Default for Hashers {
@@ -68,8 +68,7 @@ impl Slot {
     pub(super) async fn hash(
         &self,
         environment: &Environment,
-        password: String,
-        stored: Option<String>,
+        Password { password, hash: stored }: Password,
     ) -> Result<Option<String>, HttpError> {
         let turn = self.0.queues[self.1.caller() as usize % QUEUES].clone().lock_owned().await;
         let thread = self.0.threads.clone().acquire_owned().await.expect("the semaphore is never closed");

@@ -12,10 +12,9 @@ use argon2::{Algorithm, Argon2, Params, PasswordHasher as _, Version};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use ring::pbkdf2;
 use sha2::{Digest as _, Sha256};
+use statemachine_wire::http::Rejection;
 use subtle::ConstantTimeEq as _;
 use unicode_normalization::UnicodeNormalization as _;
-
-use crate::exchange::Rejection;
 
 // Limits for the costs of a stored hash. At each limit, a verification takes a second or two.
 const ARGON2_MEMORY_KIB_MAX: u32 = 256 << 10;

@@ -1,0 +1,266 @@
+//! One run of a route's handler, in a query. The rules for handlers are here, for Rust and TypeScript alike.
+//!
+//! A run ends with a response, or where the handler waits for a hash or for its request. The node then provides that
+//! result, and the handler runs again from its start. The run after the request gets the *journal*: what the handler
+//! had seen when it called the request. So it takes the same path to that call, although the state has changed.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
+use statemachine::{Context as Entry, Output, sha256};
+
+use super::{
+    call::{self, Conditions},
+    wire::{self, Hashed, Outcome, Password},
+};
+use crate::{
+    Context, HttpRequest, Response, Service, Source, Tables, User, context::ERROR_BYTES_MAX, message_pack::Decoder,
+    once,
+};
+
+/// A token begins with this, so that scanners for leaked secrets can recognise it.
+const TOKEN_PREFIX: &str = "rsmtoken";
+/// The bytes by which the head of a run's query may grow before the next run.
+const HEAD_GROWTH_BYTES: usize = 64;
+const STRAYED: &str = "the handler has taken another path than before its request, so it depends on something that \
+    differs between its runs, or the module was swapped meanwhile";
+
+thread_local! {
+    /// Whether the handler has read the state itself, and not by a query.
+    static HAS_READ: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Notes a read of the state. If a handler reads before its request, the entry can't check what it has seen.
+#[inline]
+pub fn note_read() {
+    HAS_READ.set(true);
+}
+
+/// Returns the form in which a token is stored. Tables have its results, so it must never change.
+#[must_use]
+pub fn hash_token(token: &str) -> String {
+    // Without the prefix, this would be the hash in the user `login:HASH`, which services may show.
+    BASE64_URL_SAFE_NO_PAD.encode(sha256(&[b"token:", token.as_bytes()].concat()))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Journal {
+    user: Option<User>,
+    time_us: i64,
+    /// The calls and replies of the queries before the request. The order matters: a query may rely on an earlier check.
+    reads: Vec<(String, String)>,
+    /// A hash of the request's method and arguments.
+    call: [u8; 16],
+}
+
+/// A run of a handler. The results of its functions are None where the handler must wait, and an error is a bug of the
+/// handler.
+pub struct Run {
+    /// The query's context, with the node's time if that is later than the log's.
+    entry: Entry,
+    pub(super) user: Option<User>,
+    pub(super) visitor: Option<User>,
+    address: Option<String>,
+    /// The verb, if it is one that may call no request.
+    reading_verb: Option<&'static str>,
+    key: Option<String>,
+    seed: String,
+    draws: Cell<u32>,
+    hashes: Vec<Hashed>,
+    /// The bytes that a query can have beyond those of this run's.
+    spare_bytes: usize,
+    journal: RefCell<Journal>,
+    /// The reply to the handler's request, if an earlier run has called it.
+    reply: Option<String>,
+    /// Whether the handler has reached its request in this run.
+    has_called: Cell<bool>,
+    /// The query's result, once the handler has to wait.
+    pause: RefCell<Option<Vec<u8>>>,
+}
+
+/// Runs the handler for a query that begins with [`wire::RUN_PREFIX`], and returns the query's result.
+///
+/// # Errors
+/// If the query is malformed, or a client has sent it.
+pub(crate) fn answer<S: Service>(state: &S, tables: &Tables, entry: &Entry, query: &[u8]) -> Result<Vec<u8>, String> {
+    let login = call::login_of(entry)?;
+    let (given, rest) = wire::decode_run(query).ok_or("the HTTP request is malformed")?;
+    let mut head = given.request;
+    let signed_for = login.as_ref().filter(|login| matches!(login.source(), Source::Webhook(_))).map(User::subject);
+    if given.called.is_none()
+        && let Err((status, why)) = S::route_settings().unwrap_or_default().check_signer(&head.path, signed_for)
+    {
+        return Ok(Response::from(why).with_status(status).encode(Outcome::Ok));
+    }
+    let (called, body) = split_called(given.called, rest).ok_or(STRAYED)?;
+
+    let (mut entry, mut output) = (*entry, Output::detached());
+    entry.time_us = entry.time_us.max(given.time_us);
+    let _scope = tables.enter_query(&entry);
+    let mut cx = Context::new(&entry, &mut output, None);
+    cx.identify(state, login);
+    let (journal, reply) = match called {
+        Some((journal, reply)) => (journal, Some(reply)),
+        None => (Journal { user: cx.user.clone(), time_us: entry.time_us, ..Journal::default() }, None),
+    };
+    let run = Rc::new(Run {
+        entry,
+        user: journal.user.clone(),
+        visitor: cx.visitor.clone(),
+        address: given.address,
+        reading_verb: ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb),
+        key: wire::find_header(&head.headers, "idempotency-key").map(str::to_owned),
+        seed: given.seed,
+        draws: Cell::new(0),
+        hashes: given.hashes,
+        spare_bytes: usize::try_from(given.bytes_max).unwrap_or(usize::MAX).saturating_sub(query.len()),
+        journal: RefCell::new(journal),
+        reply,
+        has_called: Cell::new(false),
+        pause: RefCell::new(None),
+    });
+    (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
+    HAS_READ.set(false);
+    let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));
+    Ok(run.finish(response))
+}
+
+/// The journal of the run that has called the request, and the request's reply.
+type Called = (Journal, String);
+
+/// Splits the journal and the reply, whose `lengths` the node has given, from the body.
+fn split_called(lengths: Option<(usize, usize)>, bytes: &[u8]) -> Option<(Option<Called>, &[u8])> {
+    let Some((journal_bytes, reply_bytes)) = lengths else { return Some((None, bytes)) };
+    let (journal, rest) = bytes.split_at_checked(journal_bytes)?;
+    let (reply, body) = rest.split_at_checked(reply_bytes)?;
+    let journal = Journal::deserialize(&mut Decoder::new(journal, false)).ok()?;
+    Some((Some((journal, String::from_utf8(reply.to_vec()).ok()?)), body))
+}
+
+impl Run {
+    /// Returns the reply to a query. `call` is its call in JSON.
+    ///
+    /// # Errors
+    /// If the call doesn't fit, or the handler has strayed from its earlier run.
+    pub fn query<S: Service>(&self, state: &S, call: String) -> Result<Option<String>, String> {
+        if self.is_paused() {
+            return Ok(None);
+        }
+        if !self.has_called.get() {
+            let recorded = self.journal.borrow().reads.iter().find(|read| read.0 == call).map(|read| read.1.clone());
+            if recorded.is_some() || self.reply.is_some() {
+                return recorded.map(Some).ok_or_else(|| STRAYED.to_owned());
+            }
+        }
+        let had_read = HAS_READ.get();
+        let reply = call::evaluate(state, &self.entry, (self.user.clone(), self.visitor.clone()), &call)?;
+        HAS_READ.set(had_read);
+        if self.reading_verb.is_none() && !self.has_called.get() {
+            self.journal.borrow_mut().reads.push((call, reply.clone()));
+        }
+        Ok(Some(reply))
+    }
+
+    /// Returns the reply to the request `method`. `call` is its call in MessagePack. Callers with different `scope`s
+    /// have separate idempotency keys.
+    ///
+    /// # Errors
+    /// If the handler may call no request here, or has strayed from its earlier run.
+    pub fn request(&self, method: &str, call: &[u8], scope: &str) -> Result<Option<String>, String> {
+        if let Some(verb) = self.reading_verb {
+            return Err(format!("a {verb} changes nothing, so its handler can't call the request {method}"));
+        }
+        if self.has_called.replace(true) {
+            return Err(format!("a handler calls one request, and {method} is its second: let one request do both"));
+        }
+        if HAS_READ.get() {
+            return Err(format!(
+                "the handler has read data itself before it calls {method}, and that may have changed by then: read \
+                 it in {method}, or call a query"
+            ));
+        }
+        let fingerprint = once::hash(call);
+        match &self.reply {
+            _ if self.is_paused() => {}
+            Some(reply) if self.journal.borrow().call == fingerprint => return Ok(Some(reply.clone())),
+            Some(_) => return Err(STRAYED.to_owned()),
+            None => {
+                self.journal.borrow_mut().call = fingerprint;
+                self.pause.replace(Some(self.encode_call(call, scope)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the result of a run that waits for `call`, or a rejection if the next run would be too large.
+    fn encode_call(&self, call: &[u8], scope: &str) -> Vec<u8> {
+        let journal = self.journal.borrow();
+        let encoded = rmp_serde::to_vec(&*journal).expect("memory takes everything");
+        let room = self.spare_bytes.saturating_sub(encoded.len() + HEAD_GROWTH_BYTES);
+        if room < ERROR_BYTES_MAX {
+            let why = "the request and the results of its queries are too large for the cluster's limit on a request";
+            return Response::from(why).with_status(413).encode(Outcome::Ok);
+        }
+        let conditions = Conditions {
+            once: self.key.clone().map(|key| (key, (!scope.is_empty()).then(|| call::digest(scope)))),
+            user: journal.user.clone(),
+            reads: journal.reads.iter().map(|(call, reply)| (call.clone(), call::digest(reply))).collect(),
+            room,
+        };
+        let outcome = Outcome::Call { journal_bytes: encoded.len() };
+        wire::encode_response(&outcome, &[encoded, conditions.encode(call)].concat())
+    }
+
+    /// Returns the [result](Hashed::result) of hashing `password`, or of checking it against `hash`.
+    pub fn hash(&self, password: &str, hash: Option<&str>) -> Option<Option<String>> {
+        let asked = Password { password: password.to_owned(), hash: hash.map(str::to_owned) };
+        let hashed = self.hashes.iter().find(|hashed| hashed.asked == asked);
+        if hashed.is_none() && !self.is_paused() {
+            self.pause.replace(Some(wire::encode_response(&Outcome::Hash(asked), b"")));
+        }
+        hashed.filter(|_| !self.is_paused()).map(|hashed| hashed.result.clone())
+    }
+
+    /// Returns a token with 208 random bits, and its [`hash_token`].
+    pub fn new_token(&self) -> (String, String) {
+        let token = [TOKEN_PREFIX, &BASE64_URL_SAFE_NO_PAD.encode(self.draw())[TOKEN_PREFIX.len()..]].concat();
+        let hash = hash_token(&token);
+        (token, hash)
+    }
+
+    /// Returns random bytes. All runs for one HTTP request draw the same sequence.
+    pub(crate) fn draw(&self) -> [u8; 32] {
+        self.draws.update(|draws| draws + 1);
+        sha256(&[self.seed.as_bytes(), &self.draws.get().to_le_bytes()].concat())
+    }
+
+    /// Returns the caller's IP address, if the node knows it.
+    pub fn address(&self) -> Option<&str> {
+        self.address.as_deref()
+    }
+
+    /// Returns the handler's time. Up to the request, it is that of the run that has called the request.
+    pub fn time_us(&self) -> i64 {
+        if self.has_called.get() { self.entry.time_us } else { self.journal.borrow().time_us }
+    }
+
+    /// Whether the handler waits for the node.
+    pub fn is_paused(&self) -> bool {
+        self.pause.borrow().is_some()
+    }
+
+    /// Returns the query's result. `response` is None if the handler hasn't finished.
+    fn finish(&self, response: Option<Response>) -> Vec<u8> {
+        if let Some(pause) = self.pause.take() {
+            statemachine::discard_lines(); // The next run repeats them.
+            return pause;
+        }
+        let response = response.expect("the handler waits for something that never comes: it can await only its `cx`");
+        assert!(self.reply.is_none() || self.has_called.get(), "{STRAYED}");
+        response.encode(Outcome::Ok)
+    }
+}
