@@ -27,7 +27,7 @@ fn api_on_hono_has_valid_types_and_answers_curl_as_on_the_page() {
         symlink(source().join("tests/tools/node_modules"), folder.join("node_modules"))?;
         author.run("node notes/node_modules/typescript/bin/tsc -p notes").await?.exits(0)?;
         let cluster = start_service(&author, "notes", "").await?;
-        for sample in samples::<5>(PAGE)? {
+        for sample in samples::<6>(PAGE)? {
             sample.check(&reader_at(&author, &cluster), &cluster).await?;
         }
         Ok(())
