@@ -50,6 +50,7 @@ check $here/interface.sh
 for mode in chain majority; do check $here/upgrade.sh $mode ${folder:+"$folder/$last"}; done
 check $here/without_tls.sh ${folder:+"$folder/$last"}
 check $here/accounts.sh ${folder:+"$folder/$last"}
+check $here/routes.sh ${folder:+"$folder/$last"}
 check $here/signals.sh
 check $here/starts.sh ${folder:+"$folder/$last"}
 for archive in "$here"/stored/*.tar.xz; do check $here/open.sh "$archive"; done
