@@ -10,11 +10,11 @@
   (data (i32.const 256) "\09\00\00\00swordfish")
   (data (i32.const 520) "warning: before\ff")
   (data (i32.const 1024)
-    "{\"app\":\"talker\",\"version\":\"1\",\"methods\":[],\"events\":[],\"$defs\":{},\"routes\":{\"paths\":[\"/api\"]}}")
+    "{\"app\":\"talker\",\"version\":\"1\",\"methods\":[],\"events\":[],\"$defs\":{},\"http\":{\"paths\":[\"/api\"]}}")
 
   (func (export "rsm_abi_1"))
   (func (export "rsm_describe") (result i64) (i64.const 0x0000001000000034))
-  (func (export "rsm_interface") (result i64) (i64.const 0x000004000000005e))
+  (func (export "rsm_interface") (result i64) (i64.const 0x000004000000005c))
   (func (export "rsm_input") (param i32) (result i32) (i32.const 65536))
   (func (export "rsm_init") (param i32 i32) (result i32) (i32.const 0))
   (func (export "rsm_panic_buf") (result i32) (i32.const 256))

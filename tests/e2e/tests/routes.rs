@@ -55,7 +55,7 @@ impl Folder {
     }
 }
 
-async fn start(s: &Scenario, module: &Path) -> Result<(Cluster, String)> {
+async fn start(s: &Scenario, module: &Path) -> Result<Cluster> {
     let secret = s.file("secret", "only-a-trial")?;
     let settings = format!(
         "allowed_origins = ['http://localhost:5173']\n\
@@ -64,26 +64,25 @@ async fn start(s: &Scenario, module: &Path) -> Result<(Cluster, String)> {
     let mut cluster = s.prepare_with(1, 0, &settings).await?;
     cluster.start_all().await?;
     cluster.init(module, &[]).await?;
-    let url = format!("http://{}", cluster[0].client_address);
-    Ok((cluster, url))
+    Ok(cluster)
 }
 
 /// Runs `cases.mjs`, and checks that its secrets are in no data directory, snapshot or log output.
-async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<Cluster> {
-    let (cluster, url) = start(s, module).await?;
+async fn check_cases(s: &Scenario, folder: &Folder, module: &Path, language: &str) -> Result<Cluster> {
+    let cluster = start(s, module).await?;
     let program = replicator().display().to_string();
-    let token = folder.run(&find_program("node")?, &["cases.mjs", &url, &program]).await?.stdout;
-    let requests = cluster.replicator(&["log", "requests"]).await?.exits(0)?.stdout;
-    ensure!(requests.lines().any(|line| line.contains("POST /api/login") && line.contains(" 401 ")), "{requests}");
-    let logged = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.stdout;
+    let arguments = ["cases.mjs", &cluster[0].client_address, &program, language];
+    let secrets = folder.run(&find_program("node")?, &arguments).await?.stdout;
+    let requests = cluster.replicator(&["log", "requests", "--limit", "100000"]).await?.exits(0)?.stdout;
+    ensure!(requests.contains("add_token") && !requests.contains("/api/"), "{requests}");
+    let logged = cluster.replicator(&["log", "requests", "--limit", "100000", "-o", "json"]).await?.exits(0)?.stdout;
     fs::write(cluster.dir().join("requests"), logged)?;
     let [dir, snapshot] = [cluster.dir(), &cluster.dir().join("snapshot")].map(|path| path.display().to_string());
     cluster.replicator(&["snapshot", "save", &snapshot]).await?.exits(0)?;
-    let texts =
-        [("milk-and-honey", true), ("a bug after the write", true), ("correct-horse", false), (token.trim(), false)];
-    for (text, is_expected) in texts {
+    let texts = ["milk-and-honey", "a bug after the write"].map(|text| (text, true));
+    for (text, is_expected) in texts.into_iter().chain(secrets.lines().map(|secret| (secret, false))) {
         let found =
-            run(Path::new("grep"), ["-rlaF", "--exclude-dir=notes", "--exclude=*.wasm", text, &dir], &[]).await?;
+            run(Path::new("grep"), ["-rlaF", "--exclude-dir=notes", "--exclude=*.wasm", "-e", text, &dir], &[]).await?;
         ensure!(found.stdout.is_empty() != is_expected, "{text}: {found:?}");
     }
     ensure!(cluster[0].log_since(0)?.contains("a bug after the write"), "the handler's log line is lost");
@@ -95,7 +94,7 @@ async fn check_cases(s: &Scenario, folder: &Folder, module: &Path) -> Result<Clu
 fn api_on_hono_serves_its_clients_and_logs_no_secret() {
     scenario(async |s| {
         let folder = Folder::new(s).await?;
-        let cluster = check_cases(s, &folder, &folder.build().await?).await?;
+        let cluster = check_cases(s, &folder, &folder.build().await?, "hono").await?;
         let requests = cluster.replicator(&["log", "requests", "-o", "json"]).await?.exits(0)?.json()?;
         let (entry, endpoint) = (requests["requests"][0]["log_index"].to_string(), &cluster[0].client_address);
         folder
@@ -111,7 +110,7 @@ fn api_on_hono_serves_its_clients_and_logs_no_secret() {
 #[test]
 #[ignore = "needs other languages: make test-all"]
 fn api_in_rust_serves_its_clients_and_logs_no_secret() {
-    scenario(async |s| check_cases(s, &Folder::new(s).await?, &module("notes")).await.map(drop));
+    scenario(async |s| check_cases(s, &Folder::new(s).await?, &module("notes"), "rust").await.map(drop));
 }
 
 #[test]
@@ -120,21 +119,27 @@ fn random_requests_get_the_same_responses_as_on_node_js() {
     scenario(async |s| {
         let folder = Folder::new(s).await?;
         crate::typescript::build_better_sqlite3().await?;
-        let (_cluster, url) = start(s, &folder.build().await?).await?;
+        let cluster = start(s, &folder.build().await?).await?;
+        let url = format!("http://{}", cluster[0].client_address);
         folder.run(&find_program("node")?, &["compare.mjs", &url]).await.map(drop)
     });
 }
 
 #[test]
 #[ignore = "needs other languages: make test-all"]
-fn request_with_a_key_is_executed_once_while_the_primary_is_killed() {
+fn keys_and_checks_hold_while_the_primary_is_killed_and_the_module_is_swapped() {
     scenario(async |s| {
         let folder = Folder::new(s).await?;
         let mut cluster = s.cluster(3, &module("notes")).await?;
-        let mut client = folder.command(&find_program("node")?, &["retries.mjs"]);
+        let mut client = folder.command(&find_program("node")?, &["retries.mjs", &replicator().display().to_string()]);
         let mut client = client.args(cluster.endpoints()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        BufReader::new(client.stdout.take().context("no standard output")?).lines().next_line().await?;
-        for _ in 0..10 {
+        let ready = BufReader::new(client.stdout.take().context("no standard output")?).lines().next_line().await?;
+        ready.context("the client has failed at healthy nodes")?;
+        let versions = [s.next_version(&module("notes"))?, module("notes").display().to_string()];
+        for round in 0..10 {
+            if round % 3 == 1 {
+                cluster.replicator(&["module", "activate", &versions[round / 3 % 2]]).await?.exits(0)?;
+            }
             let primary = cluster.wait_primary().await?;
             let begun = cluster.wait_answers(primary).await?.last_log_index;
             cluster.wait_status(primary, "the client writes", |status| status.last_log_index > begun + 20).await?;

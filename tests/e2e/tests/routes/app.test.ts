@@ -10,10 +10,12 @@ test("a test logs in as at a node, and sees the log lines of a failed request", 
   expect((await post("users", ann)).status).toBe(201);
   expect((await post("login", { ...ann, password: "wrong battery" })).status).toBe(401);
   const { token } = await (await post("login", ann)).json();
-  expect(await notes.sql`select * from token where token = ${token}`).toEqual([]);
-  expect((await post("notes", { text: "bug" }, { authorization: `Bearer ${token}` })).status).toBe(500);
+  expect(await notes.sql`select * from token where hash = ${token}`).toEqual([]);
+  const add = (text: string) => post("notes", { text }, { authorization: `Bearer ${token}` });
+  expect((await add("spam")).status).toBe(409);
+  expect((await add("bug")).status).toBe(500);
   expect((await notes.logs()).join()).toContain("a bug after the write");
-  expect(await notes.sql`select * from note`).toEqual([]);
+  expect(await notes.sql`select text from note`).toEqual([{ text: "bug" }]);
   expect(await (await notes.fetch("/api/hello/x", { caller: notes.as("bob") })).json()).toMatchObject({
     user: "certificate",
   });

@@ -23,7 +23,7 @@ export default service({
   webhooks: { paid: webhook(fail, { unsigned: true }) },
   workflows: { notify },
   topics: fail,
-  routes: { paths: ["/api"], fetch: fail },
+  routes: { paths: ["/api"], fetch: fail, methods: {} },
 });
 "#;
 

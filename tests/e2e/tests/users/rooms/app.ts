@@ -21,7 +21,7 @@ export default service({
     progress: query({ id: t.string }, t.json, (cx, { id }) => cx.findRun(remember, id)),
   },
   workflows: { remember },
-  routes: { paths: ["/api"], fetch: (_, cx) => Response.json([cx.user, cx.visitor]) },
+  routes: { paths: ["/api"], fetch: (_, cx) => Response.json([cx.user, cx.visitor]), methods: {} },
   loggedIn(cx, { claims, groups, scopes }) {
     if (claims.tenant !== "north") refuse("only for the north");
     if (scopes) return scopes.includes("rooms:write") ? undefined : readOnly;
