@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// How long a drain waits for the work in flight. With the handover's own timeout, a shutdown takes less than a minute.
-pub const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// How long a node stays drained after a drain has ended. Covers the election that follows a transfer.
 pub const DRAINED_FOR: Duration = Duration::from_secs(5);
 /// Interval at which a drain is renewed. Must be well below [`DRAINED_FOR`].
