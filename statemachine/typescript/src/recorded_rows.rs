@@ -88,7 +88,11 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
         for row in &record[1..] {
             let value = decode(&row.elements()?[at])?;
             match column_kind {
-                Some(kind) => dropped.extend(find_dropped_in_column(ValueRef::from(&value), kind)?),
+                Some(kind) => {
+                    let paths = find_dropped_in_column(ValueRef::from(&value), kind)?;
+                    dropped
+                        .extend(paths.iter().map(|path| Value::from(format!("{name}.{path}").trim_end_matches('.'))));
+                }
                 None => dropped.extend((value != SqlValue::Null).then(|| Value::from(&**name))),
             }
         }
@@ -96,8 +100,8 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::array(dropped))
 }
 
-/// Returns the names of the fields that `kind` drops from the JSON in `column`. Empty if `kind` reads no JSON from it.
-fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<Value>> {
+/// Returns the paths of the fields that `kind` drops from the JSON in `column`. Empty if `kind` reads no JSON from it.
+fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<String>> {
     let Some(json) = json_text(column) else { return Ok(Vec::new()) };
     let json = String::from_utf8_lossy(&json);
     let Ok(decoded) = Decoder::of_column(kind, Path::Root("row")).read_json(&json) else { return Ok(Vec::new()) };

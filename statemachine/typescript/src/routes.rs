@@ -103,7 +103,7 @@ fn await_answer(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 /// Calls `begin`, which starts the handler, and answers its questions. Returns the handler's result, or undefined if it
-/// waits for the node. A breach of the rules for handlers traps, so that no handler can hide it from its author.
+/// still waits. A breach of the rules for handlers traps, so that no handler can hide it from its author.
 pub(crate) fn drive(script: &Script, run: &Rc<Run>, begin: impl FnOnce() -> Result<Value>) -> Result<Value> {
     HANDLER.set(Some(Handler { run: run.clone(), asked: Vec::new(), awaited: VecDeque::new() }));
     let result = begin()?;
@@ -112,8 +112,13 @@ pub(crate) fn drive(script: &Script, run: &Rc<Run>, begin: impl FnOnce() -> Resu
         // A query runs without the handler, so that it can ask nothing.
         let mut handler = HANDLER.take().expect("the handler is running");
         let Some((question, settlers)) = handler.awaited.pop_front() else {
-            return Ok(if run.is_paused() { Value::UNDEFINED } else { handler.after_all_awaited(result) });
+            return Ok(if runtime::is_pending(&result) { Value::UNDEFINED } else { handler.after_all_awaited(result) });
         };
+        // The other call may be the check that should prevent the request.
+        let is_request = |question: &Question| matches!(question, Question::Request(..));
+        if handler.awaited.iter().any(|(other, _)| is_request(other) || is_request(&question)) {
+            abi::trap("the handler awaits its request together with another call: await each check before the request");
+        }
         let answer = handler.answer(script, question).unwrap_or_else(|why| abi::trap(&why));
         HANDLER.set(Some(handler));
         call::begin(Phase::Query, run.time_us());
@@ -154,7 +159,7 @@ impl Handler {
             Some(Question::Password(_, Some(_))) => "checkPassword()".to_owned(),
             Some(Question::Password(_, None)) => "hashPassword()".to_owned(),
         };
-        abi::trap(&format!("the handler hasn't awaited cx.{name}: add `await`, or use Promise.all for several calls"))
+        abi::trap(&format!("the handler hasn't awaited cx.{name}: add `await`"))
     }
 }
 

@@ -122,6 +122,11 @@ pub(crate) fn take_unhandled() -> Vec<Value> {
     UNHANDLED.take().into_iter().filter_map(|promise| outcome(promise).map_err(Thrown::take).err()).collect()
 }
 
+/// Whether `value` is a promise that hasn't settled.
+pub(crate) fn is_pending(value: &Value) -> bool {
+    unsafe { JS_PromiseState(context(), value.raw()) == JSPromiseStateEnum_JS_PROMISE_PENDING }
+}
+
 fn outcome(value: Value) -> Result<Value> {
     let settled = || unsafe { Value::checked(JS_PromiseResult(context(), value.raw())) };
     #[allow(non_upper_case_globals)]

@@ -281,7 +281,7 @@ impl Service for Script {
         call::begin(Phase::Query, run.time_us());
         let begin = || function.run.call(&[Value::UNDEFINED, routes::request(&request)]);
         let response = match self.invoke_by(cx, function, || routes::drive(self, run, begin)) {
-            Ok(_) if run.is_paused() => return None,
+            Ok(response) if response.is_nullish() => return None,
             result => result.and_then(|response| routes::response(&response).map_err(Thrown::take)),
         };
         Some(response.unwrap_or_else(|error| abi::trap(&faults::describe_at(&error, Some(&function.place)))))
@@ -291,10 +291,10 @@ impl Service for Script {
         &mut self,
         cx: &mut Context<'_>,
         method: &str,
-        arguments: A,
+        mut arguments: A,
     ) -> Result<(), A::Error> {
         let function = definition::get().find(method, TIMERS).ok_or_else(|| no_method(method, &[]))?;
-        let arguments = read_arguments(function, arguments)?;
+        let arguments = arguments.next_value_seed(Decoder::of_timer(&function.arguments, &function.name))?;
         let answer = if function.role == Role::Answer { context::answer(cx) } else { Value::UNDEFINED };
         self.execute(cx, function, [arguments, answer]);
         Ok(())

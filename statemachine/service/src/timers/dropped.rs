@@ -2,31 +2,41 @@
 //!
 //! The TypeScript engine applies the same rule to the stored values of workflow runs.
 
-use serde_json::Value;
+use serde_json::{Number, Value};
 
-/// Returns the name of each field, at any depth, that has a value other than null in `stored` and is missing in
-/// `converted`. A name occurs once for each lost value.
+/// Returns the path, such as `to.phone`, of each value in `stored` that `converted` has lost: a field that isn't null and
+/// is missing, or a number that was rounded. A path has no indexes of lists, and occurs once for each lost value.
 ///
 /// `converted` is `stored` after a round trip through the new version's types: decoded, then encoded again. `is_alias`
 /// tells whether the decoder accepts one spelling of a field's name for another.
-pub fn dropped_fields<'a>(stored: &'a Value, converted: &Value, is_alias: fn(&str, &str) -> bool) -> Vec<&'a str> {
+pub fn dropped_fields(stored: &Value, converted: &Value, is_alias: fn(&str, &str) -> bool) -> Vec<String> {
     let mut dropped = Vec::new();
-    match stored {
-        Value::Object(fields) => {
+    match (stored, converted) {
+        (Value::Object(fields), _) => {
             for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
                 let aliased = || Some(converted.as_object()?.iter().find(|(other, _)| is_alias(name, other))?.1);
+                let below = |path: String| if path.is_empty() { name.clone() } else { format!("{name}.{path}") };
                 match converted.get(name).or_else(aliased) {
-                    Some(kept) => dropped.extend(dropped_fields(value, kept, is_alias)),
-                    None => dropped.push(name.as_str()),
+                    Some(kept) => dropped.extend(dropped_fields(value, kept, is_alias).into_iter().map(below)),
+                    None => dropped.push(name.clone()),
                 }
             }
         }
-        Value::Array(items) => {
+        (Value::Array(items), _) => {
             for (index, item) in items.iter().enumerate() {
                 dropped.extend(dropped_fields(item, &converted[index], is_alias));
             }
         }
+        (Value::Number(stored), Value::Number(converted)) if !is_same_number(stored, converted) => {
+            dropped.push(String::new());
+        }
         _ => {}
     }
     dropped
+}
+
+/// Compares two numbers by their values, so that `1` equals `1.0`.
+fn is_same_number(one: &Number, other: &Number) -> bool {
+    let whole = |number: &Number| number.as_i128().or_else(|| Some(number.as_f64()? as i128));
+    one.as_f64() == other.as_f64() && whole(one) == whole(other)
 }

@@ -128,7 +128,7 @@ impl Timers {
 }
 
 /// Returns true if this version of the service can run a timer's stored JSON `call` without losing a value: `convert`
-/// can decode the call, and its result still has each argument and nested field that isn't null.
+/// can decode the call, and its result has [dropped](dropped_fields) nothing.
 fn fits(call: &str, convert: fn(&str) -> Option<String>) -> bool {
     // A call that is only a method's name stands for a call with no arguments.
     let spelled_out = || call.starts_with('"').then(|| convert(&format!("{{{call}:{{}}}}"))).flatten();

@@ -30,6 +30,11 @@ export class DroppedValues {
     else if (json !== "null") this.#count(subject);
   }
 
+  /** Counts a stored null that `type` can't decode. @type {(subject: string, type: Type) => void} */
+  checkNull(subject, type) {
+    if (!native.droppedFields("null", type)) this.#count(subject);
+  }
+
   /**
    * Counts the columns of recorded rows, and the fields of their JSON, that `type` drops.
    * @type {(record: unknown[][], type: Type) => void}
@@ -40,7 +45,9 @@ export class DroppedValues {
 
   /** @type {(subject: string, fields: string[]) => void} */
   #countFields(subject, fields) {
-    fields.forEach((name) => this.#count(`the field ${name.slice(0, NAME_LENGTH_MAX).toWellFormed()} of ${subject}`));
+    for (const path of fields) {
+      this.#count(path ? `the field ${path.slice(0, NAME_LENGTH_MAX).toWellFormed()} of ${subject}` : subject);
+    }
   }
 
   /** @param {string} label */

@@ -134,12 +134,14 @@ function checkWaiting(run, dropped) {
 function checkDone({ workflow, result }, dropped) {
   // No call can ask for the result of a workflow that the module no longer has.
   const returns = workflows.get(workflow)?.returns;
-  if (returns) dropped.checkJson("the result", returns, String(result));
+  if (!returns) return;
+  if (String(result) !== "null") dropped.checkJson("the result", returns, String(result));
+  else if (returns !== t.void) dropped.checkNull("the result", returns);
 }
 
 /** @type {(args: {after: string, limit: number, replays: boolean}) => object} */
 function checkRuns({ after, limit, replays }) {
-  const hasValues = "(status = 'waiting' or status = 'done' and result is not null)";
+  const hasValues = "status in ('waiting', 'done')";
   const runs = selectRuns(`id > ? and ${hasValues} order by id limit ?`, after, limit);
   /** @type {{faults: string[], changes: object[], drops: object[]}} */
   const { faults, changes, drops } = { faults: [], changes: [], drops: [] };

@@ -1,6 +1,6 @@
 // Stores a `Contact` wherever a run can keep a typed value. workflows.rs derives further versions from this text.
 
-import { request, service, sql, t } from "replicator";
+import { request, service, sql, t, timer } from "replicator";
 import { signal, workflow } from "replicator/workflows";
 
 const Contact = t.object({ unset: t.int.optional(), note: t.string.nullable(), phone: t.string.optional() });
@@ -32,6 +32,19 @@ const stuckAtChild = workflow({}, async (cx) => {
   throw new Error("stuck");
 });
 
+const quiet = workflow({}, async () => {});
+
+/** It fails in the first version, and so is due right after a swap. */
+const ping = timer({ via: t.string.nullable(), id: t.bigint }, (cx) => {
+  if (cx) throw new Error("not yet");
+  cx.start(quiet, {}, { id: "pinged" });
+});
+
+const remind = request({}, (cx) => {
+  cx.start(quiet, {}, { id: "quiet" });
+  cx.after(0, ping, { via: null, id: 2n ** 53n + 1n });
+});
+
 const finish = request({}, (cx) => void cx.start(lookUp, {}, { id: "done" }));
 
 const begin = request({}, (cx) => {
@@ -45,6 +58,7 @@ const begin = request({}, (cx) => {
 
 export default service({
   app: "stored",
-  methods: { finish, begin },
-  workflows: { lookUp, reader, stuckAtStart, stuckAtChild },
+  methods: { finish, begin, remind },
+  timers: { ping },
+  workflows: { lookUp, quiet, reader, stuckAtStart, stuckAtChild },
 });

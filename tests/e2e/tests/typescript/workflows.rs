@@ -238,12 +238,12 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
         let found = losses(&renamed).await?;
         let expected = [
             "lookUp: the field phone of the result (3)",
-            "reader: the field Phone of a row that was read (1)",
+            "reader: the field contact.Phone of a row that was read (1)",
             "reader: the field phone of a result of lookUp (2)",
-            "reader: the field phone of the arguments (1)",
-            "reader: the field phone of the arguments of a pending start of reader (1)",
             "reader: the field phone of the pending signal later (1)",
             "reader: the field phone of the signal now (1)",
+            "reader: the field to.phone of the arguments (1)",
+            "reader: the field to.phone of the arguments of a pending start of reader (1)",
             "stuckAtChild: the field phone of a result of lookUp (1)",
             "stuckAtStart: the field phone of the arguments (1)",
         ];
@@ -251,9 +251,18 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
         activate(&renamed)
             .await?
             .exits(1)?
-            .complains_of(&["reader: the field phone of the arguments: 1 value", "--yes"])?;
+            .complains_of(&["reader: the field to.phone of the arguments: 1 value", "--yes"])?;
+
+        command(&cluster, "call remind").await?.exits(0)?;
+        wait_for_status(&cluster, "quiet", "done").await?;
+        let retyped = [("id: t.bigint", "id: t.number"), ("{}, async () => {}", "{}, t.int, async () => 1")];
+        let found = losses(&version("retyped", &retyped).await?).await?;
+        ensure!(found.len() == 2 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        ensure!(found.iter().any(|loss| loss.contains("ping")), "{found:#?}");
 
         let harmless = [
+            ("via: t.string.nullable(), ", ""),
+            ("if (cx) throw", "if (!cx) throw"),
             (
                 "note: t.string.nullable(), phone: t.string.optional()",
                 "phone: t.string.optional(), fax: t.int.optional()",
@@ -262,6 +271,7 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
             ("empty: t.int.nullable(), ", ""),
         ];
         activate(&version("harmless", &harmless).await?).await?.exits(0)?;
+        wait_for_status(&cluster, "pinged", "done").await?;
 
         // An accepted loss is no reason to ask again, and hides no further loss.
         activate(&format!("--yes {renamed}")).await?.exits(0)?;
