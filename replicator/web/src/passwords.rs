@@ -72,6 +72,8 @@ pub fn hash(password: &str, stored: Option<&str>, salt: [u8; 16]) -> Result<Opti
 
 fn verify(password: &[u8], stored: &str) -> Result<bool, InvalidHash> {
     match stored.split_once('$') {
+        // The account has no password. Django writes `!` and random letters for that.
+        None if stored.is_empty() || stored.starts_with('!') => Ok(false),
         Some(("" | "argon2", rest)) if rest.starts_with("argon2") => verify_argon2(password, rest),
         Some(("", _)) => verify_bcrypt(password, stored),
         Some(("bcrypt", rest)) => verify_bcrypt(password, rest),
@@ -195,7 +197,6 @@ mod tests {
     #[test]
     fn unusable_hash_is_an_error_that_does_not_quote_it() {
         let cases = [
-            (String::new(), "unknown format"),
             (DECOMPOSED.to_owned(), "unknown format"),
             (BCRYPT.replace("$2b$", "$2x$"), "unknown format"),
             (PBKDF2.replace("sha256", "sha1"), "unknown format"),
@@ -216,6 +217,13 @@ mod tests {
             assert!(status == 500 && why.contains(expected), "{stored}: {why}");
             let mut secrets = stored.rsplit('$').take(2).chain([DECOMPOSED]).filter(|part| part.len() > 4);
             assert!(!secrets.any(|secret| why.contains(secret)), "{why}");
+        }
+    }
+
+    #[test]
+    fn account_without_a_password_admits_nobody() {
+        for stored in ["", "!", "!k3Jd9sLq"] {
+            assert_eq!(hash(stored, Some(stored), [0; 16]), Ok(None), "{stored}");
         }
     }
 }

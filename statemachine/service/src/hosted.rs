@@ -198,7 +198,7 @@ impl<S: Service> StateMachine for Hosted<S> {
             return;
         }
         if request.starts_with(http::wire::RUN_PREFIX) {
-            let answer = http::run::answer(&self.state, &self.tables, entry, request);
+            let answer = http::run::answer(&self.state, &self.tables, &self.framework.once, entry, request);
             track_time(); // A handler has the node's time, so a stale time of the log doesn't matter.
             return output.reply(&answer.unwrap_or_else(|why| json(&One("invalid", &why)).into()));
         }

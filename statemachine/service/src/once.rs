@@ -135,7 +135,7 @@ impl Keyed {
 
 /// `Ok` with the stored response for a key, or `Err` with the data that [`StoredAnswers::end`] needs to store a
 /// response.
-type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
+pub(crate) type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
 
 impl StoredAnswers {
     /// Looks up the stored response for `key` in the namespace of `sender`.

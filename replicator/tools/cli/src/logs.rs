@@ -51,7 +51,7 @@ struct Filter {
     /// Only lines of this level, and more serious ones
     #[arg(long, value_enum, value_name = "LEVEL")]
     level: Option<Level>,
-    /// Only lines of this method, timer or workflow. Requests to routes have the method $routes
+    /// Only lines of this method, timer or workflow. The handler of routes has the method $routes
     #[arg(long, value_name = "NAME")]
     method: Option<String>,
     /// Only lines of this user's calls. ann stands for certificate:shop#ann too

@@ -20,6 +20,8 @@ const MARK: &[u8] = b"rsm-uses-visitors";
 /// The beginning of a visitor's name, which `HASH_DIGITS` hexadecimal digits follow.
 const PREFIX: &str = "login:";
 const HASH_DIGITS: usize = 64;
+/// The length of the scope in a key that a module of 0.8 has stored for a route.
+const SCOPE_CHARS: usize = 43;
 /// How much of the log is decoded at a time.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -63,11 +65,15 @@ pub(crate) fn find_new_token_logins(old: &str, new: &str) -> Option<Loss> {
 
 /// Returns true if `bytes` contain a visitor's name. Fields and tables both store a text as it is.
 fn names_visitor(bytes: &[u8]) -> bool {
-    let is_name = |at: &[u8]| at.strip_prefix(PREFIX.as_bytes()).is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit));
-    bytes.windows(PREFIX.len() + HASH_DIGITS).any(is_name)
+    // A route's own token has the form of a login secret, and owns its stored idempotency keys: `login:HASH#SCOPE\0KEY`.
+    let owns_key_of_route = |after: &[u8]| after.first() == Some(&b'#') && after.get(1 + SCOPE_CHARS) == Some(&0);
+    let names = (0..bytes.len()).filter_map(|at| bytes[at..].strip_prefix(PREFIX.as_bytes()));
+    let mut names = names.filter_map(|rest| rest.split_at_checked(HASH_DIGITS));
+    names.any(|(hash, after)| hash.iter().all(u8::is_ascii_hexdigit) && !owns_key_of_route(after))
 }
 
-/// Returns true if a visitor has sent one of the retained requests up to `until`, to a method or a route.
+/// Returns true if a visitor has sent one of the retained requests up to `until` to a method. Requests to routes
+/// don't count, because a route's own tokens have the form of a login secret.
 fn has_visitors_request(history: &dyn History, until: LogIndex) -> Result<bool, OfflineError> {
     let mut next = history.purged().map_or(LogIndex(0), |purged| purged.index.next());
     while next <= until {
@@ -76,7 +82,7 @@ fn has_visitors_request(history: &dyn History, until: LogIndex) -> Result<bool, 
         next = last.position.index.next();
         for logged in &batch {
             if let Some(Command::UserRequest { user, .. }) = logged.decode()?.map(|entry| entry.command)
-                && user.as_str().trim_start_matches(statemachine_wire::http::USER_PREFIX).starts_with(PREFIX)
+                && user.as_str().starts_with(PREFIX)
             {
                 return Ok(true);
             }

@@ -166,7 +166,10 @@ impl HttpApi {
                 Step::Hash(asked) => {
                     turn = None;
                     let slot = self.hashers.reserve(self.hashing_caller(parts))?;
-                    let result = slot.hash(&self.node.environment, asked.clone()).await?;
+                    let result = slot.hash(&self.node.environment, asked.clone()).await?.map_err(|fault| {
+                        self.node.module_log().warn(&format!("a route can't check a password: {fault}"));
+                        Status::internal("the password can't be checked: the operator can look up the cause")
+                    })?;
                     exchange.add_hash(Hashed { asked, result });
                 }
                 Step::Execute(request) => {

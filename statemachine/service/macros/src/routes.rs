@@ -27,6 +27,7 @@ pub(crate) fn expand(
         let is_unused = settings.is_none() && handler.is_none() && internal.is_empty();
         return if is_unused { Ok(None) } else { Err(Error::new(Span::call_site(), why)) };
     };
+    internal.iter().flat_map(|method| &method.arguments).try_for_each(|(_, kind)| check_order(kind))?;
     let settings = settings.iter().map(|(key, list)| quote!(settings.#key = #list.map(<str>::to_owned).into();));
     let names = internal.iter().map(|method| method.text());
     let items = quote! {
@@ -62,6 +63,16 @@ pub(crate) fn expand(
     Ok(Some((items, calls)))
 }
 
+/// Rejects an argument that each run of the handler would encode differently, so that no run recognises the call.
+fn check_order(kind: &Type) -> Result<()> {
+    let text = quote!(#kind).to_string();
+    if text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| matches!(word, "HashMap" | "HashSet")) {
+        let why = "the arguments of an #[internal] method need a fixed order: use BTreeMap or BTreeSet";
+        return Err(Error::new_spanned(kind, why));
+    }
+    Ok(())
+}
+
 /// Returns the documented signature and the definition of the function by which a handler calls `method`.
 fn function(method: &Method, state: &Type) -> (Tokens, Tokens) {
     let (name, doc, text, returns) = (&method.name, &method.doc, method.text(), owned_result(method, state));
@@ -84,4 +95,24 @@ fn function(method: &Method, state: &Type) -> (Tokens, Tokens) {
         }
     };
     (quote!(#[doc = #doc] #signature), function)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_of_0_8_and_unordered_arguments_fail_with_the_remedy() {
+        let handler = "#[routes] async fn routes(cx: &Route<Self>, request: HttpRequest) {}";
+        for (more, methods, remedy) in [
+            (", passwords = []", handler, UPGRADE_STEP),
+            ("", "#[routes] fn write(&mut self, request: HttpRequest) {}", UPGRADE_STEP),
+            ("", &format!("{handler} #[internal] fn a(&self, b: Vec<HashSet<u8>>) {{}}"), "BTreeSet"),
+        ] {
+            let mut item = syn::parse_str(&format!("impl A {{ {methods} }}")).unwrap();
+            let arguments = syn::parse_str(&format!(r#"app = "a", routes(paths = ["/"]{more})"#));
+            let error = arguments.and_then(|arguments| crate::expand(&arguments, &mut item)).unwrap_err();
+            assert!(error.to_string().contains(remedy), "{error}");
+        }
+    }
 }

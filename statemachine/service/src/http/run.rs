@@ -18,8 +18,10 @@ use super::{
     wire::{self, Hashed, Outcome, Password},
 };
 use crate::{
-    Context, HttpRequest, Response, Service, Source, Tables, User, context::ERROR_BYTES_MAX, message_pack::Decoder,
-    once,
+    Context, HttpRequest, Response, Service, Source, Tables, User,
+    context::{ERROR_BYTES_MAX, One},
+    message_pack::Decoder,
+    once::{self, StoredAnswers},
 };
 
 /// A token begins with this, so that scanners for leaked secrets can recognise it.
@@ -27,7 +29,7 @@ const TOKEN_PREFIX: &str = "rsmtoken";
 /// The bytes by which the head of a run's query may grow before the next run.
 const HEAD_GROWTH_BYTES: usize = 64;
 const STRAYED: &str = "the handler has taken another path than before its request, so it depends on something that \
-    differs between its runs, or the module was swapped meanwhile";
+    differs between its runs, such as the order of a HashMap, or the module was swapped meanwhile";
 
 thread_local! {
     /// Whether the handler has read the state itself, and not by a query.
@@ -86,7 +88,13 @@ pub struct Run {
 ///
 /// # Errors
 /// If the query is malformed, or a client has sent it.
-pub(crate) fn answer<S: Service>(state: &S, tables: &Tables, entry: &Entry, query: &[u8]) -> Result<Vec<u8>, String> {
+pub(crate) fn answer<S: Service>(
+    state: &S,
+    tables: &Tables,
+    stored: &StoredAnswers,
+    entry: &Entry,
+    query: &[u8],
+) -> Result<Vec<u8>, String> {
     let login = call::login_of(entry)?;
     let (given, rest) = wire::decode_run(query).ok_or("the HTTP request is malformed")?;
     let mut head = given.request;
@@ -107,13 +115,17 @@ pub(crate) fn answer<S: Service>(state: &S, tables: &Tables, entry: &Entry, quer
         Some((journal, reply)) => (journal, Some(reply)),
         None => (Journal { user: cx.user.clone(), time_us: entry.time_us, ..Journal::default() }, None),
     };
+    // Otherwise a caller could repeat one key, so that only the first of its guesses is counted.
+    let checks = || given.hashes.iter().filter(|hashed| hashed.asked.hash.is_some());
+    let has_wrong_password = checks().count() > 0 && checks().all(|hashed| hashed.result.is_none());
+    let key = wire::find_header(&head.headers, "idempotency-key").filter(|_| !has_wrong_password).map(str::to_owned);
     let run = Rc::new(Run {
         entry,
         user: journal.user.clone(),
         visitor: cx.visitor.clone(),
         address: given.address,
         reading_verb: ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb),
-        key: wire::find_header(&head.headers, "idempotency-key").map(str::to_owned),
+        key,
         seed: given.seed,
         draws: Cell::new(0),
         hashes: given.hashes,
@@ -126,7 +138,7 @@ pub(crate) fn answer<S: Service>(state: &S, tables: &Tables, entry: &Entry, quer
     (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
     HAS_READ.set(false);
     let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));
-    Ok(run.finish(response))
+    Ok(run.finish(response, stored))
 }
 
 /// The journal of the run that has called the request, and the request's reply.
@@ -254,13 +266,28 @@ impl Run {
     }
 
     /// Returns the query's result. `response` is None if the handler hasn't finished.
-    fn finish(&self, response: Option<Response>) -> Vec<u8> {
-        if let Some(pause) = self.pause.take() {
+    fn finish(&self, response: Option<Response>, stored: &StoredAnswers) -> Vec<u8> {
+        let Some(response) = response else {
+            let pause = self.pause.take();
+            let pause = pause.expect("the handler waits for something that never comes: it can await only its `cx`");
             statemachine::discard_lines(); // The next run repeats them.
             return pause;
+        };
+        match (self.has_called.get(), self.reply.is_some()) {
+            (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
+            (false, true) => panic!("{STRAYED}"),
+            (false, false) if response.status >= Some(400) && self.is_retry(stored) => {
+                let why = format!("{}, and the handler now turns it away", wire::KEY_SPENT);
+                Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
+            }
+            _ => response.encode(Outcome::Ok),
         }
-        let response = response.expect("the handler waits for something that never comes: it can await only its `cx`");
-        assert!(self.reply.is_none() || self.has_called.get(), "{STRAYED}");
-        response.encode(Outcome::Ok)
+    }
+
+    /// Whether an earlier HTTP request with the same idempotency key has executed its request.
+    fn is_retry(&self, stored: &StoredAnswers) -> bool {
+        let journal = self.journal.borrow();
+        let Some((key, (query, _))) = self.key.as_ref().zip(journal.reads.first()) else { return false };
+        matches!(call::look_up_receipt(stored, key, self.user.as_ref(), query, self.entry.time_us), Some(Ok(_)))
     }
 }

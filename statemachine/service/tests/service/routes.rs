@@ -1,6 +1,6 @@
 //! Tests routes in a service with fields.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::pin, task};
 
 use serde::{Deserialize, Serialize};
 use service::{Context, HttpRequest, Response, Route, SessionId, User, service, testing::Harness};
@@ -72,6 +72,8 @@ impl Door {
                 cx.drop_token(cx.hash_token(key)).await;
                 return Ok(cx.has_token(cx.hash_token(key)).await.to_string().into());
             }
+            "/guess" if !cx.check_password(&text, &cx.hash().await).await => drop(cx.knock(Vec::new()).await),
+            "/hasty" => drop(pin!(knock()).poll(&mut task::Context::from_waker(task::Waker::noop()))),
             "/login" | "/logout" => return Ok(Response::default().with_status(401)),
             "/peek" if cx.state().knocks == 0 => drop(knock().await),
             "/twice" => drop((knock().await, knock().await)),
@@ -133,6 +135,30 @@ fn key_belongs_to_its_scope_and_to_its_arguments() {
 }
 
 #[test]
+fn repeated_key_hides_no_wrong_password() {
+    let mut door = Harness::<Door>::new();
+    for guess in ["a", "b", "c"] {
+        door.fetch(None, &post("/guess", guess).with_header("idempotency-key", "1"));
+    }
+    assert_eq!(door.state().knocks, 3);
+}
+
+#[test]
+fn retry_that_fails_a_check_learns_that_its_request_was_executed() {
+    let mut door = Harness::<Door>::new();
+    door.fetch(None, &post("/lock", "sesame"));
+    let login = door.fetch(None, &post("/login", "sesame"));
+    let mut log_out = |token, key| {
+        let response =
+            door.fetch(None, &post("/logout", "").with_header("key", token).with_header("idempotency-key", key));
+        (text(&response).0, text(&response).1.contains("executed already"))
+    };
+    let token = text(&login).1;
+    assert_eq!([log_out(token, "1"), log_out(token, "1")], [(200, false), (409, true)]);
+    assert_eq!([log_out(token, "2"), log_out("another", "1")], [(401, false); 2]);
+}
+
+#[test]
 fn request_whose_query_keeps_changing_is_never_executed() {
     let mut door = Harness::<Door>::new();
     let response = door.fetch(None, &post("/chance", ""));
@@ -190,10 +216,12 @@ fn breach_of_a_rule_is_a_fault_that_names_it() {
         (post("/peek", ""), "has read data itself before it calls knock"),
         (post("/twice", ""), "knock is its second"),
         (post("/echo", "1048576"), "the result has 1048585 bytes"),
+        (post("/hasty", ""), "without waiting for its request"),
         (post("/forever", ""), "something that never comes"),
         (HttpRequest::to_route("GET", "/", ""), "a GET changes nothing"),
     ] {
         let panic = std::panic::catch_unwind(|| Harness::<Door>::new().fetch(None, &request)).unwrap_err();
-        assert!(panic.downcast_ref::<String>().is_some_and(|why| why.contains(cause)), "{cause}");
+        let why = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        assert!(why.is_some_and(|why| why.contains(cause)), "{cause}");
     }
 }

@@ -166,7 +166,7 @@ assert.deepEqual([await count("bug"), await count("cookie")], [1, 1]);
 // Mistakes of a handler
 await expectRejection(500, "POST /mistakes/read", {}, /has read data itself before it calls spend/);
 await expectRejection(500, "GET /mistakes/none", {}, /a GET changes nothing/);
-await expectRejection(500, "POST /mistakes/wait", {}, /waits for something that never comes|still pending/);
+await expectRejection(500, "POST /mistakes/wait", {}, /waits for something that never comes/);
 // Fuel ends a loop, so its duration depends on the machine.
 await expectCause(await expect(500, "POST /mistakes/loop"), /fuel/);
 await expect(500, "POST /mistakes/write");
@@ -176,6 +176,8 @@ if (language === "hono") {
   const causes = { login: "checkPassword", view: "checkPassword", hash: "hashPassword", query: "", request: "" };
   for (const [name, cause] of Object.entries(causes))
     await expectRejection(500, `POST /forgetful/${name}`, {}, new RegExp(`^(?=.*await)(?=.*${cause})`, "s"));
+  await expectRejection(500, "POST /forgetful/together", {}, /together with another call/);
+  await expectRejection(500, "POST /forgetful/denied", {}, /without waiting for its request/);
 }
 
 // Clients can't call the routes' methods.

@@ -161,7 +161,7 @@ app.all("/mistakes/:name", async (c) => {
 
 // These routes exist only here.
 
-// Each lacks an `await`, and a promise is truthy.
+// Each lacks an `await` before it goes on, and a promise is truthy.
 app.post("/forgetful/:name", async (c) => {
   const [user, name] = [await c.env.call(methods.find_user, { name: "ann" }), c.req.param("name")];
   if (name === "login" && c.env.checkPassword("wrong", user.hash)) return issueToken(c, user.id);
@@ -169,6 +169,9 @@ app.post("/forgetful/:name", async (c) => {
   if (name === "query" && c.env.call(methods.user_of, { hash: "unknown" })) return issueToken(c, user.id);
   if (name === "hash") c.env.hashPassword("unused");
   if (name === "request") c.env.call(methods.add_note, { user: user.id, text: name });
+  const addNote = () => c.env.call(methods.add_note, { user: user.id, text: name });
+  if (name === "together") await Promise.all([c.env.call(methods.user_of, { hash: "unknown" }), addNote()]);
+  if (name === "denied") await Promise.all([addNote(), (async () => fail(401, "not for you"))()]);
   return c.text("done");
 });
 app.use("/jwt/*", jwt(jwtSettings));

@@ -40,7 +40,7 @@ pub struct RequestsArgs {
     /// Only requests of this user
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only calls of this method. The answers of fetches have the method $fetch, and requests to routes $routes
+    /// Only calls of this method. The answers of fetches have the method $fetch
     #[arg(long, value_name = "NAME")]
     method: Option<String>,
     /// Only requests from this time on, such as '2026-12-22 14:05' in UTC

@@ -12,11 +12,11 @@ use std::{
 use replicator_environment::Environment;
 use replicator_node::CallerId;
 use replicator_scheduler::{Amount, Slots};
-use statemachine_wire::http::Password;
+use statemachine_wire::http::{Password, Rejection};
 use tokio::sync::{self, Semaphore, oneshot};
 use tonic::Status;
 
-use crate::{http::HttpError, passwords};
+use crate::passwords;
 
 /// Limit on the hashes that wait or run, not counting the reserve of [`Slots`].
 const REQUESTS_MAX: usize = 128;
@@ -69,7 +69,7 @@ impl Slot {
         &self,
         environment: &Environment,
         Password { password, hash: stored }: Password,
-    ) -> Result<Option<String>, HttpError> {
+    ) -> Result<Result<Option<String>, Rejection>, Status> {
         let turn = self.0.queues[self.1.caller() as usize % QUEUES].clone().lock_owned().await;
         let thread = self.0.threads.clone().acquire_owned().await.expect("the semaphore is never closed");
         let ((done, result), mut salt) = (oneshot::channel(), [0; 16]);
@@ -81,7 +81,7 @@ impl Slot {
         };
         let failed = |error: &dyn std::fmt::Display| Status::unavailable(format!("can't hash a password: {error}"));
         environment.threads.start_low_priority("password-hash", Box::new(work)).map_err(|error| failed(&error))?;
-        Ok(result.await.map_err(|error| failed(&error))??)
+        result.await.map_err(|error| failed(&error))
     }
 }
 
