@@ -161,8 +161,9 @@ impl Node {
     /// writes would stall until the other members detect the node's absence. Takes less than a minute.
     pub async fn hand_over_and_leave(&self) {
         if let Ok(running) = self.running() {
+            let deadline = tokio::time::Instant::now() + stewardship::STOP_MAX;
             self.fetches.gate.close().await;
-            stewardship::stop(&self.identity, &running).await;
+            stewardship::stop(&self.identity, &running, deadline).await;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::{
 const FLAPPING_PERIOD: Duration = Duration::from_secs(60 * 60);
 /// Hard timeout for the handover at shutdown, even if it makes progress: the service definitions in `package/` kill the
 /// process after a minute.
-const STOP_MAX: Duration = Duration::from_secs(50);
+pub(crate) const STOP_MAX: Duration = Duration::from_secs(50);
 
 /// The steward's interface to this node.
 pub(crate) struct StewardHost {
@@ -82,7 +82,7 @@ impl Host for StewardHost {
 
 /// Hands over this node's roles before shutdown, so that writes don't stall until the other members detect its absence.
 /// If the handover fails, they fail over as after a crash.
-pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
+pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica, deadline: tokio::time::Instant) {
     let (steward, was_primary) = (running.strategy.group().steward(), running.is_primary());
     let give_up_duties = async {
         loop {
@@ -102,7 +102,7 @@ pub(crate) async fn stop(identity: &NodeIdentity, running: &RunningReplica) {
         biased;
         () = give_up_duties => {}
         _ = identity.folder.failed() => {}
-        () = tokio::time::sleep(STOP_MAX) => tracing::warn!("this node stops before its handover has ended"),
+        () = tokio::time::sleep_until(deadline) => tracing::warn!("this node stops before its handover has ended"),
     }
 }
 
