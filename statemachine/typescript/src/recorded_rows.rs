@@ -65,7 +65,7 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
 }
 
 /// Implements `droppedColumns(record, rowType)`: returns a name for each recorded value that the row type drops. That is
-/// a column without a field, unless the value is null, or a field within a column's JSON.
+/// a column without a field, unless the value is null, an integer that is rounded, or a field within a column's JSON.
 fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
     let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
     let names = record[0].elements()?;
@@ -79,19 +79,28 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
             }
             _ => Some(&*kind),
         };
-        let may_drop_fields = |kind: &Type| {
-            matches!(kind.required(), Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Union(_))
+        let may_lose_values = |kind: &Type| {
+            matches!(
+                kind.required(),
+                Type::Number(_) | Type::List(..) | Type::Record(_) | Type::Object(_) | Type::Union(_)
+            )
         };
-        if !column_kind.is_none_or(may_drop_fields) {
+        if !column_kind.is_none_or(may_lose_values) {
             continue;
         }
         for row in &record[1..] {
             let value = decode(&row.elements()?[at])?;
+            let is_inexact =
+                matches!(value, SqlValue::Integer(integer) if integer as f64 as i128 != i128::from(integer));
             match column_kind {
+                Some(kind) if matches!(kind.required(), Type::Number(_)) => {
+                    dropped.extend(is_inexact.then(|| Value::from(format!("{name} (rounded)").as_str())));
+                }
                 Some(kind) => {
                     let paths = find_dropped_in_column(ValueRef::from(&value), kind)?;
-                    dropped
-                        .extend(paths.iter().map(|path| Value::from(format!("{name}.{path}").trim_end_matches('.'))));
+                    dropped.extend(
+                        paths.iter().map(|path| Value::from(format!("{name}.{path}").replace(". (", " (").as_str())),
+                    );
                 }
                 None => dropped.extend((value != SqlValue::Null).then(|| Value::from(&**name))),
             }

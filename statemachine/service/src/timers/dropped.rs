@@ -4,6 +4,9 @@
 
 use serde_json::{Number, Value};
 
+/// Ends the path of a rounded number, so that accepting it doesn't hide the loss of the whole field.
+const ROUNDED: &str = " (rounded)";
+
 /// Returns the path, such as `to.phone`, of each value in `stored` that `converted` has lost: a field that isn't null and
 /// is missing, or a number that was rounded. A path has no indexes of lists, and occurs once for each lost value.
 ///
@@ -15,7 +18,8 @@ pub fn dropped_fields(stored: &Value, converted: &Value, is_alias: fn(&str, &str
         (Value::Object(fields), _) => {
             for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
                 let aliased = || Some(converted.as_object()?.iter().find(|(other, _)| is_alias(name, other))?.1);
-                let below = |path: String| if path.is_empty() { name.clone() } else { format!("{name}.{path}") };
+                let below =
+                    |path: String| if path == ROUNDED { format!("{name}{path}") } else { format!("{name}.{path}") };
                 match converted.get(name).or_else(aliased) {
                     Some(kept) => dropped.extend(dropped_fields(value, kept, is_alias).into_iter().map(below)),
                     None => dropped.push(name.clone()),
@@ -28,7 +32,7 @@ pub fn dropped_fields(stored: &Value, converted: &Value, is_alias: fn(&str, &str
             }
         }
         (Value::Number(stored), Value::Number(converted)) if !is_same_number(stored, converted) => {
-            dropped.push(String::new());
+            dropped.push(ROUNDED.to_owned());
         }
         _ => {}
     }

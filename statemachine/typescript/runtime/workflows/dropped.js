@@ -46,7 +46,8 @@ export class DroppedValues {
   /** @type {(subject: string, fields: string[]) => void} */
   #countFields(subject, fields) {
     for (const path of fields) {
-      this.#count(path ? `the field ${path.slice(0, NAME_LENGTH_MAX).toWellFormed()} of ${subject}` : subject);
+      if (path === " (rounded)") this.#count(subject + path);
+      else this.#count(`the field ${path.slice(0, NAME_LENGTH_MAX).toWellFormed()} of ${subject}`);
     }
   }
 

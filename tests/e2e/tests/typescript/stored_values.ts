@@ -13,8 +13,8 @@ const lookUp = workflow({}, Contact, async () => contact);
 
 const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   // The column's JSON spells `phone` in another way, and has a field that no version reads.
-  const row = { empty: t.int.nullable(), contact: Contact, room: t.int };
-  sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room`.one(row);
+  const row = { empty: t.int.nullable(), contact: Contact, room: t.int, serial: t.bigint };
+  sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room, 9007199254740993 serial`.one(row);
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

@@ -255,10 +255,12 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
 
         command(&cluster, "call remind").await?.exits(0)?;
         wait_for_status(&cluster, "quiet", "done").await?;
-        let retyped = [("id: t.bigint", "id: t.number"), ("{}, async () => {}", "{}, t.int, async () => 1")];
+        let retyped = [("t.bigint", "t.number"), ("{}, async () => {}", "{}, t.int, async () => 1")];
         let found = losses(&version("retyped", &retyped).await?).await?;
-        ensure!(found.len() == 2 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
-        ensure!(found.iter().any(|loss| loss.contains("ping")), "{found:#?}");
+        ensure!(found.len() == 3 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        for lost in ["ping", "the field serial (rounded) of a row"] {
+            ensure!(found.iter().any(|loss| loss.contains(lost)), "{found:#?}");
+        }
 
         let harmless = [
             ("via: t.string.nullable(), ", ""),
