@@ -135,7 +135,7 @@ impl Keyed {
 
 /// `Ok` with the stored response for a key, or `Err` with the data that [`StoredAnswers::end`] needs to store a
 /// response.
-pub(crate) type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
+type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
 
 impl StoredAnswers {
     /// Looks up the stored response for `key` in the namespace of `sender`.
@@ -178,6 +178,11 @@ impl StoredAnswers {
             }
             None => Ok(Err(keyed)),
         }
+    }
+
+    /// Whether `sender` has used `key` for a call that was executed.
+    pub(crate) fn is_used(&self, key: &str, sender: Sender<'_>, now_us: i64) -> bool {
+        self.begin(key, sender, b"", now_us).is_err_and(|why| why.ends_with(KEY_REUSED) || why.starts_with(KEY_SPENT))
     }
 
     fn store_of(&self, key: &OwnedKey) -> Option<&Self> {

@@ -11,13 +11,14 @@ use super::wire::{CALL_FIELD, KEY_REUSED, KEY_SPENT, STALE, USER_PREFIX};
 use crate::{
     Context, Service, User,
     context::{hex, json},
-    once::{Lookup, Sender, StoredAnswers},
     requests::{self, Target},
 };
 
 /// A map of two entries, the first key, and the marker of a string whose length takes four bytes.
 pub(crate) const PREFIX: &[u8] = b"\x82\xa6$route\xdb";
 const _: () = assert!(PREFIX.len() == CALL_FIELD.len() + 3);
+/// The white space that follows the JSON of a stored reply, by which the handler's next run recognises a retry.
+pub(super) const REPLAYED: char = '\n';
 /// The marker of a map of one entry, with which a plain call in MessagePack begins.
 const MAP_OF_ONE: u8 = 0x81;
 
@@ -100,6 +101,7 @@ pub(crate) fn execute<S: Service>(state: &mut S, cx: &mut Context<'_>, request: 
         let login = login.as_ref().filter(|_| scope.is_none() || cx.user.is_some());
         let explain = |why: String| if why.ends_with(KEY_REUSED) { format!("{KEY_SPENT}: {why}") } else { why };
         if cx.replay(key, login, Some(scope.as_deref().unwrap_or_default()), &call).map_err(explain)? {
+            cx.answer.push(REPLAYED as u8);
             return Ok(());
         }
     }
@@ -122,28 +124,7 @@ pub(crate) fn execute<S: Service>(state: &mut S, cx: &mut Context<'_>, request: 
         let bytes = cx.answer.len();
         panic!("the result has {bytes} bytes, but the handler can get only {room}: read it after the call, by a query");
     }
-    if let (Some((key, _)), Some((query, _)), Some(framework), false) =
-        (&once, reads.first(), &mut cx.framework, cx.is_refused)
-        && let Some(Err(receipt)) = look_up_receipt(&framework.once, key, user.as_ref(), query, cx.entry.time_us)
-    {
-        framework.once.end(Some(receipt), b"", cx.entry.time_us, cx.entry.seed);
-    }
     Ok(())
-}
-
-/// Looks up the *receipt* for an idempotency key: an empty record of the fact that its request was executed.
-///
-/// A handler may turn a retry away before it names the key's scope, for example because the request has bought the last
-/// item. A receipt is found even then, as it belongs to the handler's `first_query`, which usually identifies the caller.
-pub(super) fn look_up_receipt<'a>(
-    stored: &'a StoredAnswers,
-    key: &str,
-    user: Option<&User>,
-    first_query: &str,
-    now_us: i64,
-) -> Option<Lookup<'a>> {
-    let scope = format!("receipt:{}", digest(first_query));
-    stored.begin(key, Sender { login: user, user, scope: Some(&scope) }, b"", now_us).ok()
 }
 
 /// Rolls the call back, so that the node runs the handler anew. Calls that conflict on the same `query` get equal

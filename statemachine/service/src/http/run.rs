@@ -21,7 +21,7 @@ use crate::{
     Context, HttpRequest, Response, Service, Source, Tables, User,
     context::{ERROR_BYTES_MAX, One},
     message_pack::Decoder,
-    once::{self, StoredAnswers},
+    once::{self, Sender, StoredAnswers},
 };
 
 /// A token begins with this, so that scanners for leaked secrets can recognise it.
@@ -70,6 +70,8 @@ pub struct Run {
     /// The verb, if it is one that may call no request.
     reading_verb: Option<&'static str>,
     key: Option<String>,
+    /// Whether an earlier HTTP request has used `key`. A key with a scope is known to be used only after the request.
+    is_key_used: bool,
     seed: String,
     draws: Cell<u32>,
     hashes: Vec<Hashed>,
@@ -110,22 +112,26 @@ pub(crate) fn answer<S: Service>(
     entry.time_us = entry.time_us.max(given.time_us);
     let _scope = tables.enter_query(&entry);
     let mut cx = Context::new(&entry, &mut output, None);
-    cx.identify(state, login);
+    cx.identify(state, login.clone());
     let (journal, reply) = match called {
         Some((journal, reply)) => (journal, Some(reply)),
         None => (Journal { user: cx.user.clone(), time_us: entry.time_us, ..Journal::default() }, None),
     };
-    // Otherwise a caller could repeat one key, so that only the first of its guesses is counted.
-    let checks = || given.hashes.iter().filter(|hashed| hashed.asked.hash.is_some());
-    let has_wrong_password = checks().count() > 0 && checks().all(|hashed| hashed.result.is_none());
-    let key = wire::find_header(&head.headers, "idempotency-key").filter(|_| !has_wrong_password).map(str::to_owned);
+    let reading_verb = ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb);
+    let key = wire::find_header(&head.headers, "idempotency-key").filter(|_| reading_verb.is_none());
+    let sender = Sender { login: login.as_ref(), user: cx.user.as_ref(), scope: Some("") };
+    let is_key_used = match &reply {
+        Some(reply) => reply.ends_with(call::REPLAYED),
+        None => key.is_some_and(|key| stored.is_used(key, sender, entry.time_us)),
+    };
     let run = Rc::new(Run {
         entry,
         user: journal.user.clone(),
         visitor: cx.visitor.clone(),
         address: given.address,
-        reading_verb: ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb),
-        key,
+        reading_verb,
+        key: key.map(str::to_owned),
+        is_key_used,
         seed: given.seed,
         draws: Cell::new(0),
         hashes: given.hashes,
@@ -138,7 +144,7 @@ pub(crate) fn answer<S: Service>(
     (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
     HAS_READ.set(false);
     let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));
-    Ok(run.finish(response, stored))
+    Ok(run.finish(response))
 }
 
 /// The journal of the run that has called the request, and the request's reply.
@@ -198,7 +204,7 @@ impl Run {
         let fingerprint = once::hash(call);
         match &self.reply {
             _ if self.is_paused() => {}
-            Some(reply) if self.journal.borrow().call == fingerprint => return Ok(Some(reply.clone())),
+            Some(reply) if self.journal.borrow().call == fingerprint => return Ok(Some(reply.trim_end().to_owned())),
             Some(_) => return Err(STRAYED.to_owned()),
             None => {
                 self.journal.borrow_mut().call = fingerprint;
@@ -229,6 +235,12 @@ impl Run {
 
     /// Returns the [result](Hashed::result) of hashing `password`, or of checking it against `hash`.
     pub fn hash(&self, password: &str, hash: Option<&str>) -> Option<Option<String>> {
+        // A request that counts failed logins is executed once for each key, so it would miss all further guesses.
+        let is_before_replay = self.reply.is_some() && !self.has_called.get();
+        if hash.is_some() && self.is_key_used && !is_before_replay {
+            self.pause.replace(Some(reject_used_key("no password is checked under it again")));
+            return None;
+        }
         let asked = Password { password: password.to_owned(), hash: hash.map(str::to_owned) };
         let hashed = self.hashes.iter().find(|hashed| hashed.asked == asked);
         if hashed.is_none() && !self.is_paused() {
@@ -266,7 +278,7 @@ impl Run {
     }
 
     /// Returns the query's result. `response` is None if the handler hasn't finished.
-    fn finish(&self, response: Option<Response>, stored: &StoredAnswers) -> Vec<u8> {
+    fn finish(&self, response: Option<Response>) -> Vec<u8> {
         let Some(response) = response else {
             let pause = self.pause.take();
             let pause = pause.expect("the handler waits for something that never comes: it can await only its `cx`");
@@ -276,18 +288,14 @@ impl Run {
         match (self.has_called.get(), self.reply.is_some()) {
             (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
             (false, true) => panic!("{STRAYED}"),
-            (false, false) if response.status >= Some(400) && self.is_retry(stored) => {
-                let why = format!("{}, and the handler now turns it away", wire::KEY_SPENT);
-                Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
-            }
+            (false, false) if self.is_key_used => reject_used_key("the handler no longer reaches that call"),
             _ => response.encode(Outcome::Ok),
         }
     }
+}
 
-    /// Whether an earlier HTTP request with the same idempotency key has executed its request.
-    fn is_retry(&self, stored: &StoredAnswers) -> bool {
-        let journal = self.journal.borrow();
-        let Some((key, (query, _))) = self.key.as_ref().zip(journal.reads.first()) else { return false };
-        matches!(call::look_up_receipt(stored, key, self.user.as_ref(), query, self.entry.time_us), Some(Ok(_)))
-    }
+/// Returns the response to a retry that can't get its first result, and `why` not.
+fn reject_used_key(why: &str) -> Vec<u8> {
+    let why = format!("{}, and {why}", wire::KEY_SPENT);
+    Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
 }

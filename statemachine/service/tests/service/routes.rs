@@ -72,7 +72,9 @@ impl Door {
                 cx.drop_token(cx.hash_token(key)).await;
                 return Ok(cx.has_token(cx.hash_token(key)).await.to_string().into());
             }
-            "/guess" if !cx.check_password(&text, &cx.hash().await).await => drop(cx.knock(Vec::new()).await),
+            "/check-and-count" if !cx.check_password(&text, &cx.hash().await).await => drop(cx.knock(vec![]).await),
+            "/check-and-count" => {}
+            "/count-and-check" => drop((cx.knock(vec![]).await, cx.check_password(&text, &cx.hash().await).await)),
             "/hasty" => drop(pin!(knock()).poll(&mut task::Context::from_waker(task::Waker::noop()))),
             "/login" | "/logout" => return Ok(Response::default().with_status(401)),
             "/peek" if cx.state().knocks == 0 => drop(knock().await),
@@ -135,12 +137,14 @@ fn key_belongs_to_its_scope_and_to_its_arguments() {
 }
 
 #[test]
-fn repeated_key_hides_no_wrong_password() {
-    let mut door = Harness::<Door>::new();
-    for guess in ["a", "b", "c"] {
-        door.fetch(None, &post("/guess", guess).with_header("idempotency-key", "1"));
+fn repeated_key_gets_no_guess_past_a_counter() {
+    for path in ["/check-and-count", "/count-and-check"] {
+        let mut door = Harness::<Door>::new();
+        door.fetch(None, &post("/lock", "sesame"));
+        let guess = |guess| door.fetch(None, &post(path, guess).with_header("idempotency-key", "1")).status;
+        assert_eq!(["barley", "oats", "sesame"].map(guess), [200, 409, 409].map(Some), "{path}");
+        assert_eq!(door.state().knocks, 1);
     }
-    assert_eq!(door.state().knocks, 3);
 }
 
 #[test]
@@ -148,14 +152,13 @@ fn retry_that_fails_a_check_learns_that_its_request_was_executed() {
     let mut door = Harness::<Door>::new();
     door.fetch(None, &post("/lock", "sesame"));
     let login = door.fetch(None, &post("/login", "sesame"));
-    let mut log_out = |token, key| {
-        let response =
-            door.fetch(None, &post("/logout", "").with_header("key", token).with_header("idempotency-key", key));
+    let mut log_out = |user, key| {
+        let request = post("/logout", "").with_header("key", text(&login).1).with_header("idempotency-key", key);
+        let response = door.fetch(&User::from(user), &request);
         (text(&response).0, text(&response).1.contains("executed already"))
     };
-    let token = text(&login).1;
-    assert_eq!([log_out(token, "1"), log_out(token, "1")], [(200, false), (409, true)]);
-    assert_eq!([log_out(token, "2"), log_out("another", "1")], [(401, false); 2]);
+    assert_eq!([log_out("login:1", "1"), log_out("login:1", "1")], [(200, false), (409, true)]);
+    assert_eq!([log_out("login:1", "2"), log_out("login:2", "1")], [(401, false); 2]);
 }
 
 #[test]
