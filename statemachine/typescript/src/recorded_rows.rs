@@ -13,7 +13,7 @@ use crate::{
     binding::{Arguments, add_functions},
     decode::Decoder,
     js::{Result, Thrown, Value, safe_integer},
-    rows::{RowReader, untyped},
+    rows::{RowReader, typed, untyped},
     statement::{execute, no_row, parameter},
     types::{Path, Type},
     workflows::find_dropped_fields,
@@ -90,11 +90,12 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
         }
         for row in &record[1..] {
             let value = decode(&row.elements()?[at])?;
-            let is_inexact =
-                matches!(value, SqlValue::Integer(integer) if integer as f64 as i128 != i128::from(integer));
             match column_kind {
-                Some(kind) if matches!(kind.required(), Type::Number(_)) => {
-                    dropped.extend(is_inexact.then(|| Value::from(format!("{name} (rounded)").as_str())));
+                Some(kind) if let SqlValue::Integer(integer) = value => {
+                    let read = typed(kind, ValueRef::Integer(integer), Path::Root("row")).ok();
+                    let is_rounded =
+                        read.and_then(|read| read.as_number()).is_some_and(|it| it as i128 != integer.into());
+                    dropped.extend(is_rounded.then(|| Value::from(format!("{name} (rounded)").as_str())));
                 }
                 Some(kind) => {
                     let paths = find_dropped_in_column(ValueRef::from(&value), kind)?;

@@ -97,7 +97,7 @@ pub(crate) fn untyped(column: ValueRef<'_>) -> Value {
     }
 }
 
-fn typed(kind: &Type, column: ValueRef<'_>, path: Path<'_>) -> Result<Value, String> {
+pub(crate) fn typed(kind: &Type, column: ValueRef<'_>, path: Path<'_>) -> Result<Value, String> {
     let decoder = Decoder::new(kind, path);
     let value: Result<Value, Error> = match (kind.required(), column) {
         (_, ValueRef::Null) => decoder.visit_unit(),

@@ -255,7 +255,11 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
 
         command(&cluster, "call remind").await?.exits(0)?;
         wait_for_status(&cluster, "quiet", "done").await?;
-        let retyped = [("t.bigint", "t.number"), ("{}, async () => {}", "{}, t.int, async () => 1")];
+        let retyped = [
+            ("serial: t.bigint", "serial: t.union(t.number, t.string)"),
+            ("t.bigint", "t.number"),
+            ("{}, async () => {}", "{}, t.int, async () => 1"),
+        ];
         let found = losses(&version("retyped", &retyped).await?).await?;
         ensure!(found.len() == 3 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
         for lost in ["ping", "the field serial (rounded) of a row"] {

@@ -101,8 +101,8 @@ impl fmt::Display for Loss {
                 "waiting timers, whose method is missing or takes other arguments",
             ],
             LossKind::RunValues => [
-                "value in a workflow's run, which the new version doesn't read",
-                "values in a workflow's runs, which the new version doesn't read",
+                "value in a workflow's run, which the new version doesn't keep",
+                "values in a workflow's runs, which the new version doesn't keep",
             ],
             LossKind::Variable => return write!(f, "{}: the changes to this variable, which no swap keeps", self.what),
             LossKind::Risk => return write!(f, "perhaps some data, as {}", self.what),
