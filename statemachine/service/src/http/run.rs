@@ -238,7 +238,7 @@ impl Run {
         // A request that counts failed logins is executed once for each key, so it would miss all further guesses.
         let is_before_replay = self.reply.is_some() && !self.has_called.get();
         if hash.is_some() && self.is_key_used && !is_before_replay {
-            self.pause.replace(Some(reject_used_key("no password is checked under it again")));
+            self.pause.replace(Some(self.reject_used_key("no password is checked under it again")));
             return None;
         }
         let asked = Password { password: password.to_owned(), hash: hash.map(str::to_owned) };
@@ -288,14 +288,22 @@ impl Run {
         match (self.has_called.get(), self.reply.is_some()) {
             (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
             (false, true) => panic!("{STRAYED}"),
-            (false, false) if self.is_key_used => reject_used_key("the handler no longer reaches that call"),
+            // Anonymous callers share their keys, so the earlier request may be a stranger's.
+            (false, false) if self.is_key_used && !self.is_anonymous() => {
+                self.reject_used_key("the handler no longer reaches that call")
+            }
             _ => response.encode(Outcome::Ok),
         }
     }
-}
 
-/// Returns the response to a retry that can't get its first result, and `why` not.
-fn reject_used_key(why: &str) -> Vec<u8> {
-    let why = format!("{}, and {why}", wire::KEY_SPENT);
-    Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
+    fn is_anonymous(&self) -> bool {
+        self.user.is_none() && self.visitor.is_none()
+    }
+
+    /// Returns the response to a retry that can't get its first result, and `why` not.
+    fn reject_used_key(&self, why: &str) -> Vec<u8> {
+        const SHARED: &str = "this idempotency key was used already, perhaps by another caller or for a failed login";
+        let why = format!("{}, and {why}", if self.is_anonymous() { SHARED } else { wire::KEY_SPENT });
+        Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
+    }
 }

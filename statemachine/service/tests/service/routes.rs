@@ -162,6 +162,14 @@ fn retry_that_fails_a_check_learns_that_its_request_was_executed() {
 }
 
 #[test]
+fn strangers_key_changes_no_response_of_the_handler() {
+    let mut door = Harness::<Door>::new();
+    let statuses =
+        ["/", "/logout"].map(|path| door.fetch(None, &post(path, "").with_header("idempotency-key", "1")).status);
+    assert_eq!(statuses, [Some(418), Some(401)]);
+}
+
+#[test]
 fn request_whose_query_keeps_changing_is_never_executed() {
     let mut door = Harness::<Door>::new();
     let response = door.fetch(None, &post("/chance", ""));
