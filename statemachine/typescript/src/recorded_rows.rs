@@ -11,8 +11,7 @@ use service::sql::{
 
 use crate::{
     binding::{Arguments, add_functions},
-    decode::Decoder,
-    js::{Result, Thrown, Value, safe_integer},
+    js::{Kind, Result, Thrown, Value, safe_integer},
     rows::{RowReader, typed, untyped},
     statement::{execute, no_row, parameter},
     types::{Path, Type},
@@ -91,12 +90,6 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
         for row in &record[1..] {
             let value = decode(&row.elements()?[at])?;
             match column_kind {
-                Some(kind) if let SqlValue::Integer(integer) = value => {
-                    let read = typed(kind, ValueRef::Integer(integer), Path::Root("row")).ok();
-                    let is_rounded =
-                        read.and_then(|read| read.as_number()).is_some_and(|it| it as i128 != integer.into());
-                    dropped.extend(is_rounded.then(|| Value::from(format!("{name} (rounded)").as_str())));
-                }
                 Some(kind) => {
                     let paths = find_dropped_in_column(ValueRef::from(&value), kind)?;
                     dropped.extend(
@@ -110,12 +103,18 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
     Ok(Value::array(dropped))
 }
 
-/// Returns the paths of the fields that `kind` drops from the JSON in `column`. Empty if `kind` reads no JSON from it.
+/// Returns the paths of the values that are lost when a replay reads `column` as `kind`.
 fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<String>> {
-    let Some(json) = json_text(column) else { return Ok(Vec::new()) };
-    let json = String::from_utf8_lossy(&json);
-    let Ok(decoded) = Decoder::of_column(kind, Path::Root("row")).read_json(&json) else { return Ok(Vec::new()) };
-    find_dropped_fields(&json, kind, &decoded, is_similar)
+    // A column that can't be read fails the replay. Text and bytes are read whole.
+    let read = typed(kind, column, Path::Root("row")).ok();
+    let Some(read) = read.filter(|read| read.kind() != Kind::String && read.as_bytes().is_none()) else {
+        return Ok(Vec::new());
+    };
+    let json = match column {
+        ValueRef::Integer(integer) => Some(integer.to_string()),
+        _ => json_text(column).map(|json| String::from_utf8_lossy(&json).into_owned()),
+    };
+    json.map_or(Ok(Vec::new()), |json| find_dropped_fields(&json, kind, &read, is_similar))
 }
 
 /// Encodes an SQL value for the journal. Values that wouldn't survive a JSON round trip become `[tag, text]`.

@@ -4,6 +4,7 @@ import { request, service, sql, t, timer } from "replicator";
 import { signal, workflow } from "replicator/workflows";
 
 const Contact = t.object({ unset: t.int.optional(), note: t.string.nullable(), phone: t.string.optional() });
+const Bill = t.object({ paid: t.int, cents: t.int });
 const contact = { note: null, phone: "110" };
 const now = signal("now", Contact);
 const later = signal("later", Contact);
@@ -15,6 +16,7 @@ const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   // The column's JSON spells `phone` in another way, and has a field that no version reads.
   const row = { empty: t.int.nullable(), contact: Contact, room: t.int, serial: t.bigint };
   sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room, 9007199254740993 serial`.one(row);
+  sql`select '{"paid":1,"cents":250}' bill`.one({ bill: Bill });
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

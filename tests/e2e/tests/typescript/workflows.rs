@@ -258,11 +258,12 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
         let retyped = [
             ("serial: t.bigint", "serial: t.union(t.number, t.string)"),
             ("t.bigint", "t.number"),
+            ("bill: Bill", "bill: t.union(t.object({ paid: t.boolean }), Bill)"),
             ("{}, async () => {}", "{}, t.int, async () => 1"),
         ];
         let found = losses(&version("retyped", &retyped).await?).await?;
-        ensure!(found.len() == 3 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
-        for lost in ["ping", "the field serial (rounded) of a row"] {
+        ensure!(found.len() == 4 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        for lost in ["ping", "the field bill.cents of a row", "the field serial (rounded) of a row"] {
             ensure!(found.iter().any(|loss| loss.contains(lost)), "{found:#?}");
         }
 
