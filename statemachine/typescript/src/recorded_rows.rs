@@ -63,7 +63,7 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
 }
 
-/// Implements `droppedColumns(record, rowType)`: returns a name for each recorded value that the row type drops. That is
+/// Implements `droppedColumns(record, rowType)`: returns a path for each recorded value that the row type drops. That is
 /// a column without a field, unless the value is null, an integer that is rounded, or a field within a column's JSON.
 fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
     let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
@@ -87,17 +87,13 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
         if !column_kind.is_none_or(may_lose_values) {
             continue;
         }
-        for row in &record[1..] {
+        for (index, row) in record[1..].iter().enumerate() {
             let value = decode(&row.elements()?[at])?;
-            match column_kind {
-                Some(kind) => {
-                    let paths = find_dropped_in_column(ValueRef::from(&value), kind)?;
-                    dropped.extend(
-                        paths.iter().map(|path| Value::from(format!("{name}.{path}").replace(". (", " (").as_str())),
-                    );
-                }
-                None => dropped.extend((value != SqlValue::Null).then(|| Value::from(&**name))),
-            }
+            let paths = match column_kind {
+                Some(kind) => find_dropped_in_column(ValueRef::from(&value), kind)?,
+                None => Vec::from_iter((value != SqlValue::Null).then(String::new)),
+            };
+            dropped.extend(paths.iter().map(|path| Value::from(format!("[{index}].{name}{path}").as_str())));
         }
     }
     Ok(Value::array(dropped))

@@ -44,8 +44,8 @@ pub struct StrandedRuns {
 struct DroppedValues {
     run: String,
     workflow: String,
-    /// Number of values by a label that is the same in all versions, such as `the field phone of the arguments`.
-    counts: BTreeMap<String, u64>,
+    /// The values' ids, which are the same in all versions, by a label such as `the field phone of the arguments`.
+    ids: BTreeMap<String, Vec<u32>>,
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -145,11 +145,16 @@ impl StrandedRuns {
     /// the swap: the operator has accepted their loss, or the run has never read them.
     fn losses_since(&self, before: &Self) -> Vec<Loss> {
         let mut sums = BTreeMap::<String, u64>::new();
-        for DroppedValues { run, workflow, counts } in self.drops.values() {
-            for (label, count) in counts {
-                let known = before.drops.get(run).and_then(|old| old.counts.get(label)).copied().unwrap_or(0);
-                if *count > known {
-                    *sums.entry(format!("{workflow}: {label}")).or_default() += count - known;
+        for DroppedValues { run, workflow, ids } in self.drops.values() {
+            // Equal stored texts give equal ids, so each old id excuses only one value.
+            let mut known = BTreeMap::<u32, u64>::new();
+            for id in before.drops.get(run).into_iter().flat_map(|old| old.ids.values().flatten()) {
+                *known.entry(*id).or_default() += 1;
+            }
+            for (label, id) in ids.iter().flat_map(|(label, ids)| ids.iter().map(move |id| (label, id))) {
+                match known.get_mut(id) {
+                    Some(count @ 1..) => *count -= 1,
+                    _ => *sums.entry(format!("{workflow}: {label}")).or_default() += 1,
                 }
             }
         }

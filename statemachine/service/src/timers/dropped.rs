@@ -7,8 +7,8 @@ use serde_json::{Number, Value};
 /// Ends the path of a rounded number, so that accepting it doesn't hide the loss of the whole field.
 const ROUNDED: &str = " (rounded)";
 
-/// Returns the path, such as `to.phone`, of each value in `stored` that `converted` has lost: a field that isn't null and
-/// is missing, or a number that was rounded. A path has no indexes of lists, and occurs once for each lost value.
+/// Returns the path, such as `.to[0].phone`, of each value in `stored` that `converted` has lost: a field that isn't null and
+/// is missing, or a number that was rounded.
 ///
 /// `converted` is `stored` after a round trip through the new version's types: decoded, then encoded again. `is_alias`
 /// tells whether the decoder accepts one spelling of a field's name for another.
@@ -18,17 +18,17 @@ pub fn dropped_fields(stored: &Value, converted: &Value, is_alias: fn(&str, &str
         (Value::Object(fields), _) => {
             for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
                 let aliased = || Some(converted.as_object()?.iter().find(|(other, _)| is_alias(name, other))?.1);
-                let below =
-                    |path: String| if path == ROUNDED { format!("{name}{path}") } else { format!("{name}.{path}") };
+                let below = |path: String| format!(".{name}{path}");
                 match converted.get(name).or_else(aliased) {
                     Some(kept) => dropped.extend(dropped_fields(value, kept, is_alias).into_iter().map(below)),
-                    None => dropped.push(name.clone()),
+                    None => dropped.push(below(String::new())),
                 }
             }
         }
         (Value::Array(items), _) => {
             for (index, item) in items.iter().enumerate() {
-                dropped.extend(dropped_fields(item, &converted[index], is_alias));
+                let paths = dropped_fields(item, &converted[index], is_alias);
+                dropped.extend(paths.iter().map(|path| format!("[{index}]{path}")));
             }
         }
         (Value::Number(stored), Value::Number(converted)) if !is_same_number(stored, converted) => {

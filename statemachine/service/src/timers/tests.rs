@@ -158,9 +158,13 @@ fn only_missing_fields_with_a_value_and_rounded_numbers_count_as_dropped() {
     for (stored, converted, expected) in [
         (r#"{"a":1,"b":2}"#, r#"{"b":2,"c":null,"a":1}"#, &[][..]),
         (r#"{"a":null,"b":[{"c":null}]}"#, r#"{"b":[{}]}"#, &[]),
-        (r#"{"a":0,"b":false,"c":"","d":[],"e":{}}"#, "{}", &["a", "b", "c", "d", "e"]),
-        (r#"{"to":[{"phone":"1"},{},{"phone":"2"}]}"#, r#"{"to":[{"mobile":null},{},{}]}"#, &["to.phone", "to.phone"]),
-        (r#"{"a":9007199254740993,"b":1,"c":0.5}"#, r#"{"a":9007199254740992.0,"b":1.0,"c":0.5}"#, &["a (rounded)"]),
+        (r#"{"a":0,"b":false,"c":"","d":[],"e":{}}"#, "{}", &[".a", ".b", ".c", ".d", ".e"]),
+        (
+            r#"{"to":[{"phone":"1"},{},{"phone":"2"}]}"#,
+            r#"{"to":[{"mobile":null},{},{}]}"#,
+            &[".to[0].phone", ".to[2].phone"],
+        ),
+        (r#"{"a":9007199254740993,"b":1,"c":0.5}"#, r#"{"a":9007199254740992.0,"b":1.0,"c":0.5}"#, &[".a (rounded)"]),
     ] {
         let [old, new] = [stored, converted].map(|json| serde_json::from_str(json).unwrap());
         assert_eq!(dropped::dropped_fields(&old, &new, |_, _| false), expected, "{stored} as {converted}");

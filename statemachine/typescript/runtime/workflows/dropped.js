@@ -7,53 +7,52 @@ import { native } from "./native.js";
 
 /** @import { Type } from "../types.js" */
 
-/** The limit on the labels of one run. It keeps an answer below the limit on outputs. */
+/** The limit on the labels of one run. */
 const LABELS_MAX = 20;
 const NAME_LENGTH_MAX = 100;
 
 export class DroppedValues {
   /**
-   * The number of dropped values by a label, such as "the field phone of the arguments". The host compares the labels
-   * of two versions, so a label has no line number.
-   * @type {Map<string, number>}
+   * The ids of the dropped values by a label, such as "the field phone of the arguments". An id is a hash of the stored
+   * text and of the value's path in it. So it is the same in all versions, and the host can tell which losses are new.
+   * @type {Map<string, number[]>}
    */
-  counts = new Map();
+  ids = new Map();
 
   /**
-   * Counts the fields of the stored `json` that `type` drops. Counts the whole value, which `subject` describes, if the
+   * Adds the fields of the stored `json` that `type` drops. Adds the whole value, which `subject` describes, if the
    * type is missing or can't decode it.
    * @type {(subject: string, type: Type | undefined, json: string) => void}
    */
   checkJson(subject, type, json) {
-    const fields = type && native.droppedFields(json, type);
-    if (fields) this.#countFields(subject, fields);
-    else if (json !== "null") this.#count(subject);
+    this.#add(subject, json, (type && native.droppedFields(json, type)) ?? (json === "null" ? [] : [""]));
   }
 
-  /** Counts a stored null that `type` can't decode. @type {(subject: string, type: Type) => void} */
+  /** Adds a stored null that `type` can't decode. @type {(subject: string, type: Type) => void} */
   checkNull(subject, type) {
-    if (!native.droppedFields("null", type)) this.#count(subject);
+    this.#add(subject, "null", native.droppedFields("null", type) ?? [""]);
   }
 
   /**
-   * Counts the columns of recorded rows, and the fields of their JSON, that `type` drops.
+   * Adds the columns of recorded rows, and the fields of their JSON, that `type` drops.
    * @type {(record: unknown[][], type: Type) => void}
    */
   checkRows(record, type) {
-    this.#countFields("a row that was read", native.droppedColumns(record, type));
+    const paths = native.droppedColumns(record, type);
+    if (paths.length > 0) this.#add("a row that was read", JSON.stringify(record), paths);
   }
 
-  /** @type {(subject: string, fields: string[]) => void} */
-  #countFields(subject, fields) {
-    for (const path of fields) {
-      if (path === " (rounded)") this.#count(subject + path);
-      else this.#count(`the field ${path.slice(0, NAME_LENGTH_MAX).toWellFormed()} of ${subject}`);
+  /** @type {(subject: string, stored: string, paths: string[]) => void} */
+  #add(subject, stored, paths) {
+    if (paths.length === 0) return;
+    const hash = native.hash(native.hash(0, subject), stored);
+    for (const path of paths) {
+      const name = path.replaceAll(/\[\d+\]/g, "");
+      const field = name.startsWith(".") && name.slice(1, NAME_LENGTH_MAX).toWellFormed();
+      const label = field ? `the field ${field} of ${subject}` : subject + name;
+      const key = this.ids.has(label) || this.ids.size < LABELS_MAX ? label : "further values";
+      if (!this.ids.has(key)) this.ids.set(key, []);
+      this.ids.get(key)?.push(native.hash(hash, path));
     }
-  }
-
-  /** @param {string} label */
-  #count(label) {
-    const key = this.counts.has(label) || this.counts.size < LABELS_MAX ? label : "further values";
-    this.counts.set(key, (this.counts.get(key) ?? 0) + 1);
   }
 }

@@ -25,8 +25,8 @@
  * @property {(statement: unknown) => [text: string, parameters: number]} describeSql src/statement.rs
  * @property {(statement: unknown, type: unknown, method: string) => unknown[][]} recordRows src/recorded_rows.rs
  * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
- * @property {(record: unknown[][], type: unknown) => string[]} droppedColumns A name for each value that `type` drops.
- * @property {(json: string, type: unknown) => string[] | null} droppedFields A name for each value that `type` drops.
+ * @property {(record: unknown[][], type: unknown) => string[]} droppedColumns A path for each value that `type` drops.
+ * @property {(json: string, type: unknown) => string[] | null} droppedFields A path for each value that `type` drops.
  *   Null if `type` can't decode `json`.
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.

@@ -153,8 +153,7 @@ function checkRuns({ after, limit, replays }) {
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    if (dropped.counts.size > 0)
-      drops.push({ run: run.id, workflow: run.workflow, counts: Object.fromEntries(dropped.counts) });
+    if (dropped.ids.size > 0) drops.push({ run: run.id, workflow: run.workflow, ids: Object.fromEntries(dropped.ids) });
     if (run.status === "waiting") native.collect();
   }
   return { last: runs.at(-1)?.id ?? null, faults, changes, drops };

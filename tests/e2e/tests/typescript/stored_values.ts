@@ -5,6 +5,7 @@ import { signal, workflow } from "replicator/workflows";
 
 const Contact = t.object({ unset: t.int.optional(), note: t.string.nullable(), phone: t.string.optional() });
 const Bill = t.object({ paid: t.int, cents: t.int });
+const Memo = t.union(t.object({ kind: t.int.min(2), memo: t.string }), t.object({ kind: t.int }));
 const contact = { note: null, phone: "110" };
 const now = signal("now", Contact);
 const later = signal("later", Contact);
@@ -17,6 +18,7 @@ const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   const row = { empty: t.int.nullable(), contact: Contact, room: t.int, serial: t.bigint };
   sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room, 9007199254740993 serial`.one(row);
   sql`select '{"paid":1,"cents":250}' bill`.one({ bill: Bill });
+  sql`select '[{"kind":1,"memo":"unread"},{"kind":2,"memo":"ring twice"}]' memos`.one({ memos: t.list(Memo) });
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

@@ -258,12 +258,18 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
         let retyped = [
             ("serial: t.bigint", "serial: t.union(t.number, t.string)"),
             ("t.bigint", "t.number"),
+            ("t.int.min(2)", "t.int.max(1)"), // This regains one memo, and loses another.
             ("bill: Bill", "bill: t.union(t.object({ paid: t.boolean }), Bill)"),
             ("{}, async () => {}", "{}, t.int, async () => 1"),
         ];
         let found = losses(&version("retyped", &retyped).await?).await?;
-        ensure!(found.len() == 4 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
-        for lost in ["ping", "the field bill.cents of a row", "the field serial (rounded) of a row"] {
+        ensure!(found.len() == 5 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        for lost in [
+            "ping",
+            "the field memos.memo of a row",
+            "the field bill.cents of a row",
+            "the field serial (rounded) of a row",
+        ] {
             ensure!(found.iter().any(|loss| loss.contains(lost)), "{found:#?}");
         }
 
@@ -282,7 +288,7 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
 
         // An accepted loss is no reason to ask again, and hides no further loss.
         activate(&format!("--yes {renamed}")).await?.exits(0)?;
-        let further = [("phone: t.", "cell: t."), ("room: t.int", ""), (r#"signal("later""#, r#"signal("soon""#)];
+        let further = [("phone: t.", "cell: t."), ("room: t.int, ", ""), (r#"signal("later""#, r#"signal("soon""#)];
         let found = losses(&version("further", &further).await?).await?;
         let expected = ["reader: the field room of a row that was read (1)", "reader: the pending signal later (1)"];
         ensure!(found == expected, "{found:#?}");
