@@ -223,9 +223,15 @@ async fn no_spelling_of_a_path_avoids_access_control() {
     let dir = tempfile::tempdir().expect("a folder");
     let node = blank_node(dir.path()).await;
     let private = Reached::by(&node, &AccessConfig::default(), origin(stranger(), "192.0.2.1:5"));
-    for path in ["/v1/call/add", "//v1/call/add", "///v1//call/add", "/v1/call/add/", "/v1/%63all/add", "/v1/query/x"] {
+    for path in ["/v1/call/add", "//v1/call/add", "/v1/call/add/", "/v1/query/x"] {
         let status = private.post(path, "application/json").await.status();
         assert!(matches!(status, StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND), "{path}: {status}");
+    }
+    // These name no endpoint. They could be routes of the module, like any other path.
+    let elsewhere = private.post("/api/add", "application/json").await.status();
+    for path in ["///v1//call/add", "/v1/%63all/add"] {
+        assert_eq!(replicator_calls::access::ApiPath::of(path), None, "{path}");
+        assert_eq!(private.post(path, "application/json").await.status(), elsewhere, "{path}");
     }
     let public = Reached::by(
         &node,

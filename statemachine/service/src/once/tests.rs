@@ -87,13 +87,14 @@ fn a_key_belongs_to_its_user() {
 #[test]
 fn key_of_an_account_holds_for_its_logins_and_for_nobody_else() {
     let [ann, bob, first, second] = ["account:ann", "account:bob", "login:1", "login:2"].map(User::from);
-    for scopes in [[None; 2], [Some("a"), Some("b")]] {
+    for scope in [None, Some("a")] {
         let mut once = StoredAnswers::default();
-        let sender = |at: usize, user| Sender { login: Some([&first, &second][at]), user, scope: scopes[at] };
+        let sender = |at: usize, user| Sender { login: Some([&first, &second][at]), user, scope };
         let mut call = |sender, key, now_us| answer_as(&mut once, sender, key, b"x", now_us).unwrap();
         assert_eq!([call(sender(0, None), "log-in", 1), call(sender(0, Some(&ann)), "log-in", 2)], ["1", "1"]);
         assert_eq!([call(sender(0, Some(&ann)), "pay", 3), call(sender(1, Some(&ann)), "pay", 4)], ["3", "3"]);
         assert_eq!([call(sender(1, Some(&bob)), "pay", 5), call(sender(0, None), "pay", 6)], ["5", "6"]);
+        assert_eq!(call(Sender { scope: Some("b"), ..sender(0, Some(&ann)) }, "pay", 7), "7");
 
         let Ok(Err(keyed)) = once.begin("log-out", sender(1, Some(&ann)), b"x", 7) else { panic!("the key is new") };
         once.end(Some(keyed.follow_login(|_| None)), b"7", 7, SEED);
