@@ -30,6 +30,7 @@ use tonic::{
 };
 use url::Url;
 
+use self::turns::Turn;
 pub(super) use self::{hashing::Hashers, turns::Turns};
 use super::{
     HttpApi, HttpCaller,
@@ -177,8 +178,8 @@ impl HttpApi {
                     seen_index = Some(executed.log_index);
                     exchange.add_reply(&executed.response)?;
                     match exchange.progress() {
-                        Progress::Pending if turn.is_some() => {}
-                        Progress::Pending => turn = Some(self.turns.wait(&executed.response, time_max).await?),
+                        Progress::Pending if let Some(turn) = &mut turn => Turn::back_off(turn).await,
+                        Progress::Pending => turn = Some(self.turns.wait(&executed.response, DEADLINE_MAX).await?),
                         Progress::Refused | Progress::Executed => turn = None,
                     }
                 }

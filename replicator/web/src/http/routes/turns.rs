@@ -13,6 +13,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::Status;
 
 const QUEUES: usize = 64;
+/// The bounds of the pause after a conflict within a turn. It doubles each time.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A node's queues of handlers. Conflicts are hashed to them. Clones share the queues.
 #[derive(Clone)]
@@ -29,12 +32,27 @@ impl Turns {
     ///
     /// # Errors
     /// If that takes longer than `time_max`.
-    pub(super) async fn wait(&self, stale_reply: &[u8], time_max: Duration) -> Result<OwnedMutexGuard<()>, Status> {
+    pub(super) async fn wait(&self, stale_reply: &[u8], time_max: Duration) -> Result<Turn, Status> {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(stale_reply);
         let queue = self.0[hash as usize % QUEUES].clone();
         let turn = tokio::time::timeout(time_max, queue.lock_owned()).await;
-        turn.map_err(|_| {
+        turn.map(|guard| Turn { _guard: guard, pause: PAUSE_MIN }).map_err(|_| {
             Status::unavailable("nothing was changed, as too many requests depend on the same data: try again")
         })
+    }
+}
+
+/// A handler's place at the head of its queue.
+pub(super) struct Turn {
+    _guard: OwnedMutexGuard<()>,
+    pause: Duration,
+}
+
+impl Turn {
+    /// Pauses after a further conflict, which is with a handler on another node. The primary's handlers win such races,
+    /// so without pauses a follower's handler would use up its attempts before their queue is empty.
+    pub(super) async fn back_off(&mut self) {
+        tokio::time::sleep(self.pause).await;
+        self.pause = PAUSE_MAX.min(2 * self.pause);
     }
 }
