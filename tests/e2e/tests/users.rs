@@ -269,12 +269,20 @@ fn the_public_calls_methods_and_nothing_else() {
         ensure!(opened.ttl_ms == 15 * 60_000, "a stranger's session lives for {} ms", opened.ttl_ms);
 
         // The node admits a burst of 6 calls, and lets 30 more wait for up to ten seconds.
+        // Connect one by one, because so many handshakes at once can exceed their timeout in a debug build.
+        let (mut streams, host) = (Vec::new(), [format!("host: {address}")]);
+        for _ in 0..60 {
+            let stream = streams.push_mut(stranger.connect("127.0.0.1", TcpStream::connect(&address).await?).await?);
+            stream.write_all(b"GET ").await?; // A handshake ends with the verb.
+            stream.flush().await?;
+        }
         let began = Instant::now();
-        let answers = try_join_all((0..100).map(|_| call("GET /v1/query/get?name=visits", ""))).await?;
+        let calls = streams.into_iter().map(|stream| send(stream, "/v1/query/get?name=visits", &host, ""));
+        let answers = try_join_all(calls).await?;
         let (served, limited): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.status == 200);
         let (served, took) = (served.len(), began.elapsed());
         ensure!((30..=6 + 3 * (took.as_secs() as usize + 1)).contains(&served), "{served} calls in {took:?}");
-        ensure!(!limited.is_empty(), "100 calls at once were answered, at 3 a second");
+        ensure!(!limited.is_empty(), "60 calls at once were answered, at 3 a second");
         ensure!(limited.iter().all(|answer| answer.status == 429 && answer.has_retry_after), "{}", limited[0].body);
         Ok(())
     });

@@ -87,7 +87,7 @@ assert.equal(await logged(), before);
 // Logins
 const login = { ...ann, password: ann.password.normalize("NFD") };
 const session = await logIn(login, key("in"));
-await expectRejection(422, "POST /login", { json: login, headers: key("in") }, /another request/);
+await expectRejection(409, "POST /login", { json: login, headers: key("in") }, /no password is checked/);
 await expect(401, "GET /me");
 [[token]] = await rows("select hash from token");
 await expect(401, "GET /me");
