@@ -163,11 +163,11 @@ pub(crate) fn known_seed(bug: &str) -> u64 {
         "old-copy" => 4,
         "unequal-member" | "seal-before-log" | "skipped-image" | "unflushed-image" => 5,
         "lost-proposal" | "resumed-member" => 6,
-        "leading-copy" => 9,
         "stale-read" => 11,
         "lease-read" => 14,
         "replaced-leader" => 31,
         "slow-disk-kept-out" => 38,
+        "leading-copy" => 81,
         _ => 1,
     }
 }
