@@ -49,7 +49,7 @@ use crate::{
     users::{AdmittedCaller, bearer_token},
 };
 
-/// The pause before the run after a request is tried again.
+/// The pause between attempts to get a handler's response once its write has been executed, as during overload.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The number of responses to routes' requests, by the status's first digit from 2 to 5.
@@ -90,8 +90,8 @@ impl HttpApi {
 
     /// Verifies a request's signature if it needs one, and lets the module's route respond.
     async fn pass_to_route(&self, parts: &Parts, body: Body) -> Result<HttpResponse, HttpError> {
-        let state = current_state(&self.node, Instant::now() + time_max(&parts.headers)).await?;
-        let described = self.application.description(&self.node, state.module).await?;
+        let deadline = Instant::now() + time_max(&parts.headers);
+        let described = self.application.active_description(&self.node, deadline).await?;
         if described.interface.as_ref().is_some_and(|interface| interface.has_outdated_routes()) {
             return Err(Status::unavailable(OUTDATED_ROUTES).into());
         }

@@ -49,8 +49,8 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Pauses after a further conflict, which is with a handler on another node. The primary's handlers win such races,
-    /// so without pauses a follower's handler would use up its attempts before their queue is empty.
+    /// Sleeps with exponential backoff. A turn excludes only this node's queued handlers, so a handler can still conflict
+    /// with other writers, and must not use up its limited attempts in one burst of theirs.
     pub(super) async fn back_off(&mut self) {
         tokio::time::sleep(self.pause).await;
         self.pause = PAUSE_MAX.min(2 * self.pause);
