@@ -29,14 +29,17 @@ struct Finder<'a> {
     tested: BTreeSet<String>,
     /// The needs of the declaration that is being visited.
     needs: Vec<Need>,
+    /// The names that the declaration that is being visited binds. swc takes a name for a global if a closure in a
+    /// `catch` or a loop's head uses it before its binding, as `b` in `catch ({ a = () => b, b })`.
+    bound: BTreeSet<String>,
     /// Whether the declaration that is being visited applies `typeof` to a global.
     is_guarded: bool,
 }
 
 /// Returns the call graph of `program`, whose scopes must be resolved, and whose types must be stripped.
 pub(crate) fn find(file: &File<'_>, program: &Program) -> CallGraph {
-    let (graph, namespaces, tested, needs) = Default::default();
-    let mut finder = Finder { file, graph, namespaces, tested, needs, is_guarded: false };
+    let (graph, namespaces, tested, needs, bound) = Default::default();
+    let mut finder = Finder { file, graph, namespaces, tested, needs, bound, is_guarded: false };
     match program {
         Program::Module(module) => {
             let declarations = || module.body.iter().filter_map(ModuleItem::as_module_decl);
@@ -127,7 +130,8 @@ impl Finder<'_> {
 
     /// Assigns the needs that were found since the last call to each of `names`.
     fn finish(&mut self, names: &[String]) {
-        let needs = std::mem::take(&mut self.needs);
+        let (mut needs, bound) = (std::mem::take(&mut self.needs), std::mem::take(&mut self.bound));
+        needs.retain(|need| !matches!(need, Need::Global { name, .. } if bound.contains(name)));
         if !std::mem::take(&mut self.is_guarded) {
             for name in names {
                 self.graph.declarations.entry(name.clone()).or_default().extend_from_slice(&needs);
@@ -194,6 +198,10 @@ impl Visit for Finder<'_> {
             _ => {}
         }
         expression.visit_children_with(self);
+    }
+
+    fn visit_binding_ident(&mut self, name: &BindingIdent) {
+        self.bound.extend((!self.file.is_global(name)).then(|| name.sym.to_string()));
     }
 
     fn visit_member_expr(&mut self, member: &MemberExpr) {
