@@ -15,6 +15,7 @@ mod date_text;
 mod dates;
 mod decode;
 mod definition;
+mod dropped_values;
 mod effects;
 mod encode;
 mod faults;

@@ -11,11 +11,11 @@ use service::sql::{
 
 use crate::{
     binding::{Arguments, add_functions},
+    dropped_values::{DroppedFields, find_dropped_paths},
     js::{Kind, Result, Thrown, Value, safe_integer},
     rows::{RowReader, typed, untyped},
     statement::{execute, no_row, parameter},
     types::{Path, Type},
-    workflows::find_dropped_fields,
 };
 
 pub(crate) fn install(native: &Value) {
@@ -63,14 +63,14 @@ fn read(arguments: &Arguments<'_>) -> Result<Value> {
     record[1..].iter().map(read_row).collect::<Result<_>>().map(Value::array)
 }
 
-/// Implements `droppedColumns(record, rowType)`: returns a path for each recorded value that the row type drops. That is
+/// Implements `droppedColumns(record, rowType)`: returns the [`DroppedFields`] of the row type. A dropped value is
 /// a column without a field, unless the value is null, an integer that is rounded, or a field within a column's JSON.
 fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
     let (record, kind) = (arguments.get(0).elements()?, Type::of(arguments.get(1))?);
     let names = record[0].elements()?;
     let names = names.iter().map(Value::to_text).collect::<Result<Vec<_>>>()?;
     let reader = RowReader::new(Some(&kind), names.len(), || names.iter().map(AsRef::as_ref).collect());
-    let mut dropped = Vec::new();
+    let mut dropped = DroppedFields::default();
     for (at, name) in names.iter().enumerate() {
         let column_kind = match (&reader, &*kind) {
             (RowReader::Fields(_, columns), Type::Object(object)) => {
@@ -93,10 +93,10 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
                 Some(kind) => find_dropped_in_column(ValueRef::from(&value), kind)?,
                 None => Vec::from_iter((value != SqlValue::Null).then(String::new)),
             };
-            dropped.extend(paths.iter().map(|path| Value::from(format!("[{index}].{name}{path}").as_str())));
+            paths.iter().for_each(|path| dropped.add(&format!("[{index}].{name}{path}")));
         }
     }
-    Ok(Value::array(dropped))
+    Ok(dropped.into_value())
 }
 
 /// Returns the paths of the values that are lost when a replay reads `column` as `kind`.
@@ -110,7 +110,7 @@ fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<Strin
         ValueRef::Integer(integer) => Some(integer.to_string()),
         _ => json_text(column).map(|json| String::from_utf8_lossy(&json).into_owned()),
     };
-    json.map_or(Ok(Vec::new()), |json| find_dropped_fields(&json, kind, &read, is_similar))
+    json.map_or(Ok(Vec::new()), |json| find_dropped_paths(&json, kind, &read, is_similar))
 }
 
 /// Encodes an SQL value for the journal. Values that wouldn't survive a JSON round trip become `[tag, text]`.

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     binding::add_functions,
-    call, context, crypto, definition, faults,
+    call, context, crypto, definition, dropped_values, faults,
     js::{CONTEXT, Result, Thrown, Value, context},
     loader, natives,
     quickjs::*,
@@ -58,6 +58,7 @@ pub(crate) fn start() {
         variables::install,
         workflows::install,
         recorded_rows::install,
+        dropped_values::install,
     ] {
         install(&native);
     }

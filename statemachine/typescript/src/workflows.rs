@@ -7,18 +7,15 @@ use std::{
 };
 
 use rand::{Rng as _, SeedableRng as _, rngs::ChaCha12Rng};
-use service::__private::dropped_fields;
 
 use crate::{
     binding::{Arguments, add_functions},
     call::{call_number, with_context, with_entry},
-    decode::Decoder,
-    encode, faults,
+    faults,
     js::{Result, Thrown, Value, context},
     literals,
     quickjs::{engine_call_alone, engine_set_cleaning_up},
     runtime,
-    types::{Path, Type},
 };
 
 struct Stretch {
@@ -72,7 +69,6 @@ pub(crate) fn install(native: &Value) {
                 with_entry("cancel runs", |cx| cx.withdraw_fetches(&numbers)).map(|()| Value::UNDEFINED)
             }),
             (c"noteLookUp", note_look_up),
-            (c"droppedFields", list_dropped_fields),
             (c"callSite", |_| Ok(faults::call_site().as_deref().into())),
             (c"describeError", |arguments| Ok(faults::describe(arguments.get(0)).as_str().into())),
             (c"hash", |arguments| {
@@ -108,31 +104,6 @@ fn note_look_up(arguments: &Arguments<'_>) -> Result<Value> {
         }
     });
     Ok(Value::UNDEFINED)
-}
-
-/// Implements `droppedFields(json, type)`: returns the paths of the fields whose values are lost when `type` decodes
-/// `json`. Returns null if `type` can't decode `json`.
-fn list_dropped_fields(arguments: &Arguments<'_>) -> Result<Value> {
-    let (json, kind) = (arguments.text(0)?, Type::of(arguments.get(1))?);
-    let Ok(decoded) = Decoder::new(&kind, Path::Root("value")).read_json(&json) else { return Ok(Value::NULL) };
-    let paths = find_dropped_fields(&json, &kind, &decoded, |_, _| false)?;
-    Ok(Value::array(paths.iter().map(|path| path.as_str().into()).collect()))
-}
-
-/// Returns the paths of the [fields](dropped_fields) of the `stored` JSON that are missing in `decoded`, which
-/// is the result of decoding `stored` as `kind`.
-pub(crate) fn find_dropped_fields(
-    stored: &str,
-    kind: &Type,
-    decoded: &Value,
-    is_alias: fn(&str, &str) -> bool,
-) -> Result<Vec<String>> {
-    let converted = encode::to_json(kind, decoded, "value")?;
-    if converted == stored {
-        return Ok(Vec::new());
-    }
-    let parse = |json: &str| serde_json::from_str(json).map_err(|error| Thrown::type_error(error.to_string()));
-    Ok(dropped_fields(&parse(stored)?, &parse(&converted)?, is_alias))
 }
 
 /// Returns why the current call must fail, if it has got null for a run that exists. Forgets the call's look-ups.

@@ -26,7 +26,7 @@ use crate::{
     rehearsal::{assess_takeover, take_over},
     replay::READ_BYTES_MAX,
     spool::Spool,
-    state::active_module,
+    state::{active_module, find_unknown_timers},
     workflows::WaitingRuns,
 };
 
@@ -341,13 +341,15 @@ impl NewMachine {
             takeover: self.takeover,
             notes,
         };
-        let reached = ModuleState::of(&mut { self.machine }, &**modules, &mut |_| {})?;
+        let mut machine = self.machine;
+        let reached = ModuleState::of(&mut machine, &**modules, &mut |_| {})?;
+        let timers_fit = find_unknown_timers(&reached, &mut { machine })?.is_empty();
         // The search for variables changes the state, so it gets a copy.
         let variables = match is_typescript(&compared.old.1) {
             true => find_lost_variables(&mut copy(&mut old, modules)?)?,
             false => Vec::new(),
         };
-        compared.states = match compared.compare_states(old, &reached, modules) {
+        compared.states = match compared.compare_states(old, &reached, timers_fit, modules) {
             Err(OfflineError::ModuleRefused(refusal)) => StateComparison::Refused(refusal),
             states => states?,
         };
@@ -359,16 +361,18 @@ impl NewMachine {
 impl ModuleComparison {
     /// Restores the `old` state machine's final snapshot with the new module. Compares the result with that snapshot to
     /// find data loss, and with `reached`, the new module's state after applying the log, to find divergence.
+    /// `timers_fit` is true if the new module can run all timers in `reached`.
     fn compare_states(
         &mut self,
         mut old: Machine,
         reached: &ModuleState,
+        timers_fit: bool,
         modules: &Modules,
     ) -> Result<StateComparison, OfflineError> {
         let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
         let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
         let waiting = WaitingRuns::list(&mut old)?;
-        if was_nearly_all && !waiting.has_runs && written.first_difference(reached).is_none() {
+        if was_nearly_all && timers_fit && !waiting.has_runs && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
         let kept;

@@ -1,7 +1,7 @@
 //! Finds the suspended workflow runs that a new module can't resume, and the stored values of runs that its types drop.
 //! The module itself replays the journals, in privileged queries (`docs/reference/guest-abi.md`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use replicator_machine::{Machine, QueryOutcome, RequestResult, description::word};
 use replicator_types::User;
@@ -37,6 +37,9 @@ pub struct StrandedRuns {
     /// The stored values that the module's types drop, by run id.
     #[serde(skip)]
     drops: BTreeMap<String, DroppedValues>,
+    /// The ids of the runs that have stored too many values to search them for losses.
+    #[serde(skip)]
+    unsearched: Vec<String>,
 }
 
 /// The stored values of one run, waiting or done, that are lost when a module decodes them with its types.
@@ -44,8 +47,9 @@ pub struct StrandedRuns {
 struct DroppedValues {
     run: String,
     workflow: String,
-    /// The values' ids, which are the same in all versions, by a label such as `the field phone of the arguments`.
-    ids: BTreeMap<String, Vec<u32>>,
+    /// For each label, such as `the field phone of the arguments`: an id for each read that drops such values, which is
+    /// the same in all versions, and the number of these values.
+    counts: BTreeMap<String, Vec<(u32, u64)>>,
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -65,7 +69,7 @@ struct Change {
     digest: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Batch {
     /// Id of the batch's last run, the cursor for the next batch. `None` if the batch is empty.
     last: Option<String>,
@@ -145,20 +149,22 @@ impl StrandedRuns {
     /// the swap: the operator has accepted their loss, or the run has never read them.
     fn losses_since(&self, before: &Self) -> Vec<Loss> {
         let mut sums = BTreeMap::<String, u64>::new();
-        for DroppedValues { run, workflow, ids } in self.drops.values() {
-            // Equal stored texts give equal ids, so each old id excuses only one value.
-            let mut known = BTreeMap::<u32, u64>::new();
-            for id in before.drops.get(run).into_iter().flat_map(|old| old.ids.values().flatten()) {
-                *known.entry(*id).or_default() += 1;
-            }
-            for (label, id) in ids.iter().flat_map(|(label, ids)| ids.iter().map(move |id| (label, id))) {
-                match known.get_mut(id) {
-                    Some(count @ 1..) => *count -= 1,
-                    _ => *sums.entry(format!("{workflow}: {label}")).or_default() += 1,
+        for DroppedValues { run, workflow, counts } in self.drops.values() {
+            let old = before.drops.get(run).into_iter().flat_map(|old| old.counts.values().flatten());
+            let known = BTreeSet::from_iter(old);
+            for (label, reads) in counts {
+                for (_, count) in reads.iter().filter(|read| !known.contains(read)) {
+                    *sums.entry(format!("{workflow}: {label}")).or_default() += count;
                 }
             }
         }
-        sums.into_iter().map(|(what, count)| Loss { what, kind: LossKind::RunValues, count, moved_to: None }).collect()
+        let losses =
+            sums.into_iter().map(|(what, count)| Loss { what, kind: LossKind::RunValues, count, moved_to: None });
+        let risks = self.unsearched.iter().take(EXAMPLES_MAX).map(|run| {
+            let what = format!("run {run:?} has read too much to check whether the new types drop some of its values");
+            Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }
+        });
+        losses.chain(risks).collect()
     }
 
     fn add_change(&mut self, Change { run, workflow, calls, digest }: &Change) {
@@ -175,9 +181,7 @@ impl StrandedRuns {
     fn find(machine: &mut Machine, before: &Self) -> Result<Self, OfflineError> {
         let (mut stranded, mut after, mut limit) = (Self::default(), String::new(), BATCH_RUNS);
         loop {
-            let query =
-                |replays: bool| json!({ "$check_runs": { "after": after, "limit": limit, "replays": replays } });
-            let Batch { last, faults, changes, drops } = match replay(machine, &query(true)) {
+            let Batch { last, faults, changes, drops } = match stranded.check_batch(machine, &after, limit) {
                 // A trap, such as running out of fuel, aborts the whole query. Shrink the batch to isolate the
                 // responsible run.
                 Err(OfflineError::Runs(_)) if limit > 1 => {
@@ -185,13 +189,9 @@ impl StrandedRuns {
                     continue;
                 }
                 Err(OfflineError::Runs(why)) => {
-                    let Batch { last, .. } = ask(machine, &query(false))?;
-                    Batch {
-                        faults: vec![format!("run {}: {why}", json!(last))],
-                        last,
-                        changes: Vec::new(),
-                        drops: Vec::new(),
-                    }
+                    let query = json!({ "$check_runs": { "after": after, "limit": 1, "replays": false } });
+                    let Batch { last, .. } = ask(machine, &query)?;
+                    Batch { faults: vec![format!("run {}: {why}", json!(last))], last, ..Batch::default() }
                 }
                 batch => batch?,
             };
@@ -210,12 +210,29 @@ impl StrandedRuns {
             (after, limit) = (last, BATCH_RUNS.min(limit + usize::from(has_spare_fuel)));
         }
     }
+
+    /// Replays up to `limit` runs whose ids follow `after`. Fails if that takes more than `apply_fuel`: privileged
+    /// queries get more fuel, but a real workflow step wouldn't.
+    fn check_batch(&mut self, machine: &mut Machine, after: &str, limit: usize) -> Result<Batch, OfflineError> {
+        let mut query = json!({ "$check_runs": { "after": after, "limit": limit, "replays": true } });
+        let searched = ask(machine, &query);
+        let searches_drops = sdk_of(machine) >= Some(vec![0, 9]);
+        if limit > 1 || !searches_drops || (searched.is_ok() && check_fuel(machine).is_ok()) {
+            return searched.and_then(|batch| check_fuel(machine).map(|()| batch));
+        }
+        // A real step doesn't search for dropped values, so that fuel must not count against the run.
+        query["$check_runs"]["skips_drops"] = true.into();
+        let replayed: Batch = ask(machine, &query)?;
+        check_fuel(machine)?;
+        Ok(searched.unwrap_or_else(|_| {
+            self.unsearched.extend(replayed.last.clone());
+            replayed
+        }))
+    }
 }
 
-/// Replays a batch of workflow runs. Fails if the query uses more than `apply_fuel`: privileged queries get more fuel,
-/// but a real workflow step wouldn't.
-fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
-    let batch = ask(machine, query)?;
+/// Fails if the last query has used more than `apply_fuel`.
+fn check_fuel(machine: &Machine) -> Result<(), OfflineError> {
     let fuel = FuelUse::of(machine.last_call_fuel(), machine);
     if fuel.used > fuel.limit {
         return Err(OfflineError::Runs(format!(
@@ -223,7 +240,7 @@ fn replay(machine: &mut Machine, query: &Value) -> Result<Batch, OfflineError> {
             fuel.percent()
         )));
     }
-    Ok(batch)
+    Ok(())
 }
 
 fn ask<T: DeserializeOwned>(machine: &mut Machine, query: &Value) -> Result<T, OfflineError> {

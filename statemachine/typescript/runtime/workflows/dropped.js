@@ -6,18 +6,25 @@
 import { native } from "./native.js";
 
 /** @import { Type } from "../types.js" */
+/** @import { DroppedField } from "./native.js" */
 
 /** The limit on the labels of one run. */
 const LABELS_MAX = 20;
 const NAME_LENGTH_MAX = 100;
 
+/** A stored value that is dropped as a whole. @type {DroppedField[]} */
+const WHOLE = [["", 1, 0]];
+
 export class DroppedValues {
   /**
-   * The ids of the dropped values by a label, such as "the field phone of the arguments". An id is a hash of the stored
-   * text and of the value's path in it. So it is the same in all versions, and the host can tell which losses are new.
-   * @type {Map<string, number[]>}
+   * For each label, such as "the field phone of the arguments": an id for each read that drops such values, and their
+   * number. An id is a hash of `place` and of the values' paths. So it is the same in all versions, and the host can tell
+   * which losses are new.
+   * @type {Map<string, [id: number, count: number][]>}
    */
-  ids = new Map();
+  counts = new Map();
+  /** The position of the stored value that is being read, in the run's journal or among its messages. */
+  place = "";
 
   /**
    * Adds the fields of the stored `json` that `type` drops. Adds the whole value, which `subject` describes, if the
@@ -25,12 +32,12 @@ export class DroppedValues {
    * @type {(subject: string, type: Type | undefined, json: string) => void}
    */
   checkJson(subject, type, json) {
-    this.#add(subject, json, (type && native.droppedFields(json, type)) ?? (json === "null" ? [] : [""]));
+    this.#add(subject, (type && native.droppedFields(json, type)) ?? (json === "null" ? [] : WHOLE));
   }
 
   /** Adds a stored null that `type` can't decode. @type {(subject: string, type: Type) => void} */
   checkNull(subject, type) {
-    this.#add(subject, "null", native.droppedFields("null", type) ?? [""]);
+    this.#add(subject, native.droppedFields("null", type) ?? WHOLE);
   }
 
   /**
@@ -38,21 +45,17 @@ export class DroppedValues {
    * @type {(record: unknown[][], type: Type) => void}
    */
   checkRows(record, type) {
-    const paths = native.droppedColumns(record, type);
-    if (paths.length > 0) this.#add("a row that was read", JSON.stringify(record), paths);
+    this.#add("a row that was read", native.droppedColumns(record, type));
   }
 
-  /** @type {(subject: string, stored: string, paths: string[]) => void} */
-  #add(subject, stored, paths) {
-    if (paths.length === 0) return;
-    const hash = native.hash(native.hash(0, subject), stored);
-    for (const path of paths) {
-      const name = path.replaceAll(/\[\d+\]/g, "");
+  /** @type {(subject: string, fields: DroppedField[]) => void} */
+  #add(subject, fields) {
+    for (const [name, count, hash] of fields) {
       const field = name.startsWith(".") && name.slice(1, NAME_LENGTH_MAX).toWellFormed();
       const label = field ? `the field ${field} of ${subject}` : subject + name;
-      const key = this.ids.has(label) || this.ids.size < LABELS_MAX ? label : "further values";
-      if (!this.ids.has(key)) this.ids.set(key, []);
-      this.ids.get(key)?.push(native.hash(hash, path));
+      const key = this.counts.has(label) || this.counts.size < LABELS_MAX ? label : "further values";
+      if (!this.counts.has(key)) this.counts.set(key, []);
+      this.counts.get(key)?.push([native.hash(hash, this.place), count]);
     }
   }
 }

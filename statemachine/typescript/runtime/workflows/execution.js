@@ -229,6 +229,7 @@ export class Execution {
   /** Returns how many random bytes the stretch has drawn. @type {(stretch: Stretch, seed: string) => number} */
   #execute(stretch, seed) {
     this.step++;
+    if (this.dropped) this.dropped.place = `${this.step}`;
     this.#calls = stretch.calls;
     native.enterStretch(stretch.time, seed, this.replaying !== null);
     setCurrent(this);
@@ -311,6 +312,7 @@ export class Execution {
     const position = this.replaying ? this.replaying.match(formerLabel, formerHash) : this.#calls.length;
     if (typeof position === "string") throw this.fail(position);
     this.#position = position;
+    if (this.dropped) this.dropped.place = this.#lastId;
     const recorded = this.replaying && this.#calls[position];
     this.hasChanged = recorded !== null && recorded[1] !== hash;
     if (recorded) {

@@ -1,4 +1,9 @@
-// The functions of the engine that only workflows use: src/workflows.rs.
+// The functions of the engine that only workflows use: src/workflows.rs, recorded_rows.rs and dropped_values.rs.
+
+/**
+ * A path without its indexes, such as ".to.phone", the number of values that a type drops there, and a hash of their paths.
+ * @typedef {[name: string, count: number, hash: number]} DroppedField
+ */
 
 /**
  * @typedef {object} Native
@@ -25,8 +30,8 @@
  * @property {(statement: unknown) => [text: string, parameters: number]} describeSql src/statement.rs
  * @property {(statement: unknown, type: unknown, method: string) => unknown[][]} recordRows src/recorded_rows.rs
  * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
- * @property {(record: unknown[][], type: unknown) => string[]} droppedColumns A path for each value that `type` drops.
- * @property {(json: string, type: unknown) => string[] | null} droppedFields A path for each value that `type` drops.
+ * @property {(record: unknown[][], type: unknown) => DroppedField[]} droppedColumns
+ * @property {(json: string, type: unknown) => DroppedField[] | null} droppedFields Null if `type` can't decode `json`.
  *   Null if `type` can't decode `json`.
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.

@@ -77,29 +77,31 @@ function listLargeRuns({ limit }) {
 /**
  * Checks the stored values that a run hasn't read yet: the arguments of its first step and of its successors, signals,
  * and results of children. Throws if one of the run's own doesn't fit its type.
- * @type {(execution: Execution, dropped: DroppedValues) => void}
+ * @type {(execution: Execution) => void}
  */
-function checkPending(execution, dropped) {
+function checkPending(execution) {
+  const { dropped } = execution;
   const { id, workflow, waits } = execution.run;
   /** @type {(subject: string, type: Type | undefined, json: string) => void} */
   const check = (subject, type, json) => {
     type?.parse(json, `run ${JSON.stringify(id)} of ${workflow}: ${subject}`);
-    dropped.checkJson(subject, type, json);
+    dropped?.checkJson(subject, type, json);
   };
   const args = waits[START]?.args;
   if (args) check("the arguments", execution.workflow.args, args);
   /** @type {{name: string, value: string}[]} */
   const messages = select("select name, value from rsm_messages where run = ? order by number", id);
-  for (const { name, value } of messages) {
+  for (const [position, { name, value }] of messages.entries()) {
+    if (dropped) dropped.place = `message ${position}`;
     if (name === NEXT_RUN) {
       const next = JSON.parse(value).run;
       const subject = `the arguments of a pending start of ${next.workflow}`;
-      dropped.checkJson(subject, workflows.get(next.workflow)?.args, next.args);
+      dropped?.checkJson(subject, workflows.get(next.workflow)?.args, next.args);
     } else if (name.startsWith(CHILD) || name.startsWith(SINGLE)) {
       const wait = name.startsWith(CHILD) ? execution.findReceiver(name) : name.slice(SINGLE.length);
       const child = workflows.get(execution.waits.get(wait ?? "")?.child ?? "");
       const [status, result] = child ? JSON.parse(value) : [];
-      if (child && status === "done") checkResult(execution, child, result, dropped);
+      if (child && status === "done") checkResult(execution, child, result);
     } else if (name[0] !== "$" && name[0] !== "#") {
       const signal = name.replace(RESERVED, "");
       check(`the pending signal ${signal}`, signalTypes.get(signal), value);
@@ -107,10 +109,10 @@ function checkPending(execution, dropped) {
   }
 }
 
-/** @type {(execution: Execution, child: Declaration, json: string | null, dropped: DroppedValues) => void} */
-function checkResult(execution, child, json, dropped) {
+/** @type {(execution: Execution, child: Declaration, json: string | null) => void} */
+function checkResult(execution, child, json) {
   try {
-    resultOf(child, json, dropped);
+    resultOf(child, json, execution.dropped);
   } catch (error) {
     throw execution.fail(`the pending result of ${nameOf(child)} doesn't fit: ${Object(error).message}`);
   }
@@ -118,12 +120,12 @@ function checkResult(execution, child, json, dropped) {
 
 /**
  * Replays a waiting run. Returns its past calls and open waits that now have other values, if there are any.
- * @type {(run: Run, dropped: DroppedValues) => object[]}
+ * @type {(run: Run, dropped?: DroppedValues) => object[]}
  */
 function checkWaiting(run, dropped) {
   /** @type {[string, number][]} */
   const changed = [];
-  checkPending(new Activation(run, journalOf(run.id), changed, dropped).execution, dropped);
+  checkPending(new Activation(run, journalOf(run.id), changed, dropped).execution);
   if (changed.length === 0) return [];
   const calls = some([...new Set(changed.map(([call]) => call))], CHANGES_MAX, 200);
   const digest = native.hash(0, changed.map(([, hash]) => hash).join()).toString(36);
@@ -139,8 +141,8 @@ function checkDone({ workflow, result }, dropped) {
   else if (returns !== t.void) dropped.checkNull("the result", returns);
 }
 
-/** @type {(args: {after: string, limit: number, replays: boolean}) => object} */
-function checkRuns({ after, limit, replays }) {
+/** @type {(args: {after: string, limit: number, replays: boolean, skips_drops?: boolean}) => object} */
+function checkRuns({ after, limit, replays, skips_drops }) {
   const hasValues = "status in ('waiting', 'done')";
   const runs = selectRuns(`id > ? and ${hasValues} order by id limit ?`, after, limit);
   /** @type {{faults: string[], changes: object[], drops: object[]}} */
@@ -148,12 +150,13 @@ function checkRuns({ after, limit, replays }) {
   for (const run of replays ? runs : []) {
     const dropped = new DroppedValues();
     try {
-      if (run.status === "done") checkDone(run, dropped);
-      else changes.push(...checkWaiting(run, dropped));
+      if (run.status === "waiting") changes.push(...checkWaiting(run, skips_drops ? undefined : dropped));
+      else if (!skips_drops) checkDone(run, dropped);
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    if (dropped.ids.size > 0) drops.push({ run: run.id, workflow: run.workflow, ids: Object.fromEntries(dropped.ids) });
+    const { counts } = dropped;
+    if (counts.size > 0) drops.push({ run: run.id, workflow: run.workflow, counts: Object.fromEntries(counts) });
     if (run.status === "waiting") native.collect();
   }
   return { last: runs.at(-1)?.id ?? null, faults, changes, drops };
@@ -185,7 +188,11 @@ export const operatorFunctions = Object.entries({
   $runs: forOperators("query", { limit: t.int, first: asType(t.list(t.string).optional()) }, listRuns),
   $steps: forOperators("query", { id: t.string }, listSteps),
   $large_runs: forOperators("query", { limit: t.int }, listLargeRuns),
-  $check_runs: forOperators("query", { after: t.string, limit: t.int, replays: t.boolean }, checkRuns),
+  $check_runs: forOperators(
+    "query",
+    { after: t.string, limit: t.int, replays: t.boolean, skips_drops: asType(t.boolean.optional()) },
+    checkRuns,
+  ),
   $cancel_run: forOperators("request", { id: t.string }, (/** @type {{id: string}} */ { id }) =>
     cancelRun(id),
   ),

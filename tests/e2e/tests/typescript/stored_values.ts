@@ -19,6 +19,11 @@ const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   sql`select null empty, '{"Phone":"110","surplus":1}' contact, 7 room, 9007199254740993 serial`.one(row);
   sql`select '{"paid":1,"cents":250}' bill`.one({ bill: Bill });
   sql`select '[{"kind":1,"memo":"unread"},{"kind":2,"memo":"ring twice"}]' memos`.one({ memos: t.list(Memo) });
+  // Two reads with equal rows, of which each drops another field.
+  const Left = t.object({ left: t.int });
+  const Both = t.object({ left: t.int, right: t.int });
+  for (const pair of [Left, Both]) sql`select '{"left":1,"right":2}' pair`.one({ pair });
+  sql`select json_object('left', 1, 'infinite', 9e999) pair`.one({ pair: Left });
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

@@ -261,13 +261,15 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
             ("t.int.min(2)", "t.int.max(1)"), // This regains one memo, and loses another.
             ("bill: Bill", "bill: t.union(t.object({ paid: t.boolean }), Bill)"),
             ("{}, async () => {}", "{}, t.int, async () => 1"),
+            ("[Left, Both]", "[Both, Left]"),
         ];
         let found = losses(&version("retyped", &retyped).await?).await?;
-        ensure!(found.len() == 5 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        ensure!(found.len() == 6 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
         for lost in [
             "ping",
             "the field memos.memo of a row",
             "the field bill.cents of a row",
+            "the field pair.right of a row",
             "the field serial (rounded) of a row",
         ] {
             ensure!(found.iter().any(|loss| loss.contains(lost)), "{found:#?}");
@@ -292,6 +294,38 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
         let found = losses(&version("further", &further).await?).await?;
         let expected = ["reader: the field room of a row that was read (1)", "reader: the pending signal later (1)"];
         ensure!(found == expected, "{found:#?}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
+fn search_for_dropped_values_does_not_count_against_the_fuel_of_a_run() {
+    scenario(async |s| {
+        let app = Folder::new(s, "wide").await?;
+        let code = r#"import { request, service, sql, t } from "replicator";
+            import { signal, workflow } from "replicator/workflows";
+            const go = signal("go", t.boolean);
+            const reader = workflow({}, async (cx) => {
+                sql`with recursive n(i) as (select 1 union all select i + 1 from n limit 2000)
+                    select (select json_group_object('f' || i, i) from n where i <= 20) doc from n`
+                    .all({ doc: t.object({ f1: t.int, f2: t.int }) });
+                await cx.waitFor(go);
+            });
+            const begin = request({}, (cx) => void cx.start(reader, {}, { id: "a" }));
+            export default service({ app: "wide", version: "1", methods: { begin }, workflows: { reader } });"#;
+        let cluster = s.cluster(1, Path::new(&build(&app, "first", code).await?)).await?;
+        command(&cluster, "call begin").await?.exits(0)?;
+        wait_until("the run has read its rows", async || {
+            let run = json_of(&cluster, "workflows --show a").await?;
+            ensure!(run["waits"][0] == "cx.waitFor go", "{run}");
+            Ok(())
+        })
+        .await?;
+        let narrow = build(&app, "narrow", &code.replace(", f2: t.int", "")).await?;
+        let checked = json_of(&cluster, &format!("module activate --dry-run {narrow}")).await?;
+        let losses = checked["losses"].as_array().map(Vec::as_slice);
+        ensure!(matches!(losses, Some([loss]) if loss["count"] == 2000), "{checked}");
         Ok(())
     });
 }
