@@ -85,6 +85,7 @@ expect 'rebuild.* 503$' n1 login "$(ann "correct horse" memo-not-for-the-log)"
 "$replicator" module activate --endpoints "${address[n1]}" "$dir/ported.wasm" &>"$dir/activate.log" </dev/null ||
   fail "$(<"$dir/activate.log")"
 await_notes
+expect 'executed already.* 422$' n1 notes '{"text": "1"}' -H "authorization: Bearer $token" -H "idempotency-key: 1"
 for node in n2 n3; do expect ' 40[45]$' $node login "$(ann "correct horse" memo-not-for-the-log)"; done
 expect ' 401$' n1 login "$(ann "wrong horse" memo-not-for-the-log)"
 expect ' 200$' n1 login "$(ann "correct horse" memo-not-for-the-log)"

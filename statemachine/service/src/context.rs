@@ -11,7 +11,7 @@ use crate::{
     HttpRequest, Time, User,
     fetch::Message,
     http::Run,
-    once::{Keyed, Sender, StoredAnswers},
+    once::{KeyError, Keyed, Sender, StoredAnswers},
     timers::{Origin, TimerId, TimerRun, Timers, Trigger},
 };
 
@@ -229,7 +229,7 @@ impl<'a> Context<'a> {
         login: Option<&User>,
         scope: Option<&str>,
         call: &[u8],
-    ) -> Result<bool, String> {
+    ) -> Result<bool, KeyError> {
         let Some(framework) = &self.framework else { return Ok(false) };
         let sender = Sender { login, user: self.user.as_ref(), scope };
         match framework.once.begin(key, sender, call, self.entry.time_us)? {
@@ -237,6 +237,19 @@ impl<'a> Context<'a> {
             Err(keyed) => self.keyed = Some(keyed),
         }
         Ok(self.keyed.is_none())
+    }
+
+    /// Marks the call's new `key` as used for `login` and `scope` too.
+    ///
+    /// # Errors
+    /// If it is used there already.
+    pub(crate) fn mark_key(&mut self, key: &str, login: Option<&User>, scope: &str) -> Result<(), KeyError> {
+        let (Some(framework), Some(keyed)) = (&self.framework, &mut self.keyed) else { return Ok(()) };
+        if framework.once.is_used(key, Sender { login, user: None, scope: Some(scope) }, self.entry.time_us) {
+            return Err(KeyError::Reused(key.to_owned()));
+        }
+        keyed.mark_for(key, login, scope);
+        Ok(())
     }
 
     /// Whether nobody can predict the call's random numbers. False in queries, except in routes: watchers share

@@ -5,6 +5,7 @@
 
 pub(crate) mod call;
 pub mod form;
+mod keys;
 pub(crate) mod messages;
 pub(crate) mod route;
 pub(crate) mod run;

@@ -8,7 +8,7 @@ mod ring;
 mod saving;
 mod spent;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt};
 
 use serde::Deserialize;
 use statemachine::TopicId;
@@ -81,8 +81,33 @@ pub(crate) struct Sender<'a> {
     pub(crate) login: Option<&'a User>,
     /// The application's user for `login`, as in `cx.user`.
     pub(crate) user: Option<&'a User>,
-    /// For a route, a hash of the name that the handler has given to the key's owner.
+    /// For a route, a hash of the name that the handler has given to the key's owner, or of the caller's tokens.
     pub(crate) scope: Option<&'a str>,
+}
+
+/// Why a call can't use its idempotency key.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum KeyError {
+    TooLong(usize),
+    ZeroByte,
+    /// This key is bound to another call.
+    Reused(String),
+    /// The call was executed, and its response was evicted.
+    Spent,
+    /// There is no capacity for a new key.
+    Full,
+}
+
+impl fmt::Display for KeyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TooLong(bytes) => write!(f, "a key of {bytes} bytes; at most {KEY_BYTES_MAX}"),
+            Self::ZeroByte => f.write_str("a key with a zero byte"),
+            Self::Reused(key) => write!(f, "the key {key:?} {KEY_REUSED}"),
+            Self::Spent => write!(f, "{KEY_SPENT}, and its answer is no longer stored"),
+            Self::Full => write!(f, "{KEYS_FULL}, so this call wasn't executed: try again later"),
+        }
+    }
 }
 
 /// A key within the namespace of its owner.
@@ -111,6 +136,8 @@ pub(crate) struct Keyed {
     /// Set if the caller is logged in to an account, which then owns the key.
     of_account: Option<AccountKey>,
     request: [u8; 16],
+    /// The key in a second namespace, in which it is only marked as used.
+    marker: Option<OwnedKey>,
 }
 
 #[derive(Debug)]
@@ -128,6 +155,11 @@ impl Keyed {
         self
     }
 
+    /// Lets [`StoredAnswers::end`] mark the key as used for `login` and `scope` too.
+    pub(crate) fn mark_for(&mut self, key: &str, login: Option<&User>, scope: &str) {
+        self.marker = Some(OwnedKey::new(login, Some(scope), key));
+    }
+
     fn key(&self) -> &OwnedKey {
         self.of_account.as_ref().map_or(&self.of_login, |owner| &owner.key)
     }
@@ -139,21 +171,18 @@ type Lookup<'a> = Result<Cow<'a, [u8]>, Keyed>;
 
 impl StoredAnswers {
     /// Looks up the stored response for `key` in the namespace of `sender`.
-    ///
-    /// # Errors
-    /// If the key is invalid, was used for another request, or is spent, or if there is no capacity for a new key.
     pub(crate) fn begin(
         &self,
         key: &str,
         sender: Sender<'_>,
         request: &[u8],
         now_us: i64,
-    ) -> Result<Lookup<'_>, String> {
+    ) -> Result<Lookup<'_>, KeyError> {
         if key.len() > KEY_BYTES_MAX {
-            return Err(format!("a key of {} bytes; at most {KEY_BYTES_MAX}", key.len()));
+            return Err(KeyError::TooLong(key.len()));
         }
         if key.as_bytes().contains(&USER_SEPARATOR) {
-            return Err("a key with a zero byte".to_owned());
+            return Err(KeyError::ZeroByte);
         }
         let Sender { login, user, scope } = sender;
         let of_account = user.zip(login).filter(|(user, login)| user != login).map(|(account, login)| AccountKey {
@@ -161,7 +190,8 @@ impl StoredAnswers {
             account: account.clone(),
             login: login.clone(),
         });
-        let keyed = Keyed { of_login: OwnedKey::new(login, scope, key), of_account, request: hash(request) };
+        let keyed =
+            Keyed { of_login: OwnedKey::new(login, scope, key), of_account, request: hash(request), marker: None };
         // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
         let owned = [keyed.of_account.as_ref().map(|owner| &owner.key), Some(&keyed.of_login)];
         let stores = || owned.iter().flatten().filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
@@ -169,12 +199,10 @@ impl StoredAnswers {
         let kind = KeyKind::of(key.as_bytes()) as usize;
         match kept.or_else(|| self.find_without_owner(key)) {
             Some(kept) if kept.request == keyed.request => Ok(Ok(kept.answer)),
-            Some(_) => Err(format!("the key {key:?} {KEY_REUSED}")),
-            None if stores().any(|(store, key)| store.spent[kind].contains(key, now_us)) => {
-                Err(format!("{KEY_SPENT}, and its answer is no longer stored"))
-            }
+            Some(_) => Err(KeyError::Reused(key.to_owned())),
+            None if stores().any(|(store, key)| store.spent[kind].contains(key, now_us)) => Err(KeyError::Spent),
             None if self.store_of(keyed.key()).is_some_and(|store| store.spent[kind].is_full(now_us)) => {
-                Err(format!("{KEYS_FULL}, so this call wasn't executed: try again later"))
+                Err(KeyError::Full)
             }
             None => Ok(Err(keyed)),
         }
@@ -182,7 +210,7 @@ impl StoredAnswers {
 
     /// Whether `sender` has used `key` for a call that was executed.
     pub(crate) fn is_used(&self, key: &str, sender: Sender<'_>, now_us: i64) -> bool {
-        self.begin(key, sender, b"", now_us).is_err_and(|why| why.ends_with(KEY_REUSED) || why.starts_with(KEY_SPENT))
+        matches!(self.begin(key, sender, b"", now_us), Ok(Ok(_)) | Err(KeyError::Reused(_) | KeyError::Spent))
     }
 
     fn store_of(&self, key: &OwnedKey) -> Option<&Self> {
@@ -211,14 +239,22 @@ impl StoredAnswers {
     /// Stores the response of a request with a new key, and evicts expired responses, which may contain data that the
     /// service has since deleted. `seed` is the random seed of the request's log entry.
     pub(crate) fn end(&mut self, keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
-        let record = keyed.as_ref().map(|keyed| Record {
+        if let Some(Keyed { marker: Some(marker), request, .. }) = &keyed {
+            self.store(Some((marker, *request)), b"", now_us, seed);
+        }
+        self.store(keyed.as_ref().map(|keyed| (keyed.key(), keyed.request)), answer, now_us, seed);
+    }
+
+    /// Stores `answer` under a key, with the hash of its request. Without a key, only evicts expired responses.
+    fn store(&mut self, keyed: Option<(&OwnedKey, [u8; 16])>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
+        let record = keyed.map(|(key, request)| Record {
             since_us: now_us,
-            key: (&keyed.key().bytes).into(),
-            request: keyed.request,
+            key: (&key.bytes).into(),
+            request,
             answer: answer.into(),
             has_owner: true,
         });
-        let is_vouched = keyed.as_ref().is_some_and(|keyed| keyed.key().is_vouched);
+        let is_vouched = keyed.is_some_and(|(key, _)| key.is_vouched);
         if is_vouched || self.vouched.is_some() {
             self.vouched.get_or_insert_default().update(record.as_ref().filter(|_| is_vouched), now_us, seed);
         }

@@ -30,8 +30,7 @@ pub struct Harness<S: Service> {
     events: Vec<testing::Push>,
     /// Time until the next tick.
     to_tick: Duration,
-    /// The number of requests to routes so far, which seeds their random texts.
-    route_requests: u64,
+    routes: http::RoutesHost,
 }
 
 /// The caller of a method in a test: `&user`, a [`SessionId`], or `None` for an anonymous caller.
@@ -112,7 +111,7 @@ impl<S: Service> Harness<S> {
     #[must_use]
     pub fn configured(config: &str) -> Self {
         let machine = testing::Harness::new(config.as_bytes()).unwrap_or_else(|why| panic!("{why}"));
-        Self { machine, events: Vec::new(), to_tick: TICK, route_requests: 0 }
+        Self { machine, events: Vec::new(), to_tick: TICK, routes: http::RoutesHost::default() }
     }
 
     /// Returns the service's state, to inspect it.
@@ -233,8 +232,8 @@ impl<S: Service> Harness<S> {
     /// # Errors
     /// If the other version can't take over the state, with the reason.
     pub fn swap<N: Service>(self, config: &str) -> Result<Harness<N>, String> {
-        let Self { machine, events, to_tick, route_requests } = self;
-        Ok(Harness { machine: machine.swap(config.as_bytes())?, events, to_tick, route_requests })
+        let Self { machine, events, to_tick, routes } = self;
+        Ok(Harness { machine: machine.swap(config.as_bytes())?, events, to_tick, routes })
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod exchange;
 mod paths;
+mod used_keys;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -10,9 +11,11 @@ use serde_json::{Value, json};
 pub use self::{
     exchange::{Exchange, Progress, Rejection, Step},
     paths::{NODE_ENDPOINTS, RouteSettings, is_reserved, longest_prefix},
+    used_keys::{KeyOwner, UsedKeys},
 };
 
-/// The method that takes webhooks, and in 0.8 took the requests to routes. It is no identifier, so no method of an author can have this name.
+/// The method that takes webhooks, and in 0.8 took the requests to routes. It is no identifier, so no method of an author
+/// can have this name.
 pub const METHOD: &str = "$routes";
 /// The bytes with which each call of [`METHOD`] begins.
 pub const PREFIX: &[u8] = b"{\"$routes\":";
@@ -25,6 +28,8 @@ pub const USER_PREFIX: &str = "route:";
 pub const CALL_FIELD: &str = "$route";
 /// The field of the reply to a handler's request that wasn't executed, as the handler has seen an outdated state.
 pub const STALE: &str = "stale";
+/// The white space that follows the JSON of a stored reply to a handler's request, and so marks a retry.
+pub const REPLAYED: u8 = b'\n';
 /// Maximum length of an idempotency key, in bytes.
 pub const KEY_BYTES_MAX: usize = 255;
 /// The end of a module's `invalid` for a key that is bound to another call.
@@ -107,6 +112,9 @@ pub struct ResponseHead {
     /// The body if it isn't UTF-8, from such a module or in a trap's message.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub body_hex: String,
+    /// The [`KeyOwner::user`], if a route's handler responds to a request with an idempotency key.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub key_user: String,
 }
 
 impl ResponseHead {
@@ -166,6 +174,9 @@ pub enum Outcome {
     /// A route's handler waits for a request. Its journal, and then that request, follow in place of a body.
     Call {
         journal_bytes: usize,
+        /// Set if the HTTP request has an idempotency key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key_owner: Option<KeyOwner>,
     },
 }
 
@@ -250,4 +261,30 @@ fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
 /// Returns the first value of a header. Case doesn't matter.
 pub fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+}
+
+/// Returns a parameter of a header such as `form-data; name="a"`. Browsers escape a quote as `%22`, other clients with
+/// a backslash.
+pub fn header_parameter(header: &str, wanted: &str) -> Option<String> {
+    let mut rest = header.split_once(';')?.1;
+    loop {
+        let (name, after) = rest.split_once('=')?;
+        let (value, after) = match after.trim_start().strip_prefix('"') {
+            Some(quoted) => {
+                let (end, _) = quoted.match_indices('"').find(|(at, _)| !quoted[..*at].ends_with('\\'))?;
+                (quoted[..end].replace("\\\"", "\"").replace("%22", "\""), &quoted[end..])
+            }
+            None => (after.split(';').next()?.trim().to_owned(), after),
+        };
+        if name.trim().eq_ignore_ascii_case(wanted) {
+            return Some(value);
+        }
+        rest = after.split_once(';')?.1;
+    }
+}
+
+/// Returns the token in the value of an `Authorization` header, if its scheme is `Bearer`.
+pub fn bearer_token(authorization: &str) -> Option<&str> {
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }

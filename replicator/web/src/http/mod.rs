@@ -28,6 +28,7 @@ use replicator_node::Node;
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::is_planted;
 use serde_json::Value;
+use statemachine_wire::http::UsedKeys;
 use tonic::{
     body::Body,
     codegen::http::{
@@ -87,6 +88,7 @@ pub struct HttpApi {
     compressor: Arc<MessageCompressor>,
     hashers: Hashers,
     turns: Turns,
+    used_keys: UsedKeys,
 }
 
 impl HttpApi {
@@ -192,7 +194,8 @@ impl<'a> Endpoint<'a> {
 impl HttpApi {
     pub fn new(node: Arc<Node>, application: Application, pages: Pages, users: Users, origins: Origins) -> Self {
         let (sessions, compressor, hashers) = (Sessions::new(node.clone()), Arc::default(), Hashers::default());
-        Self { sessions, node, application, pages, users, origins, compressor, hashers, turns: Turns::default() }
+        let (turns, used_keys) = Default::default();
+        Self { sessions, node, application, pages, users, origins, compressor, hashers, turns, used_keys }
     }
 
     /// Returns the origin for the URL that a route's handler sees, such as `https://shop.example`. No stranger can

@@ -116,7 +116,7 @@ impl HttpApi {
             bytes_max: current_state(&self.node, Instant::now() + DEADLINE).await?.request_bytes_max,
             ..RunHead::default()
         };
-        let mut exchange = Exchange::new(run, body.into())?;
+        let mut exchange = Exchange::new(run, body.into(), &self.used_keys)?;
 
         let user = [USER_PREFIX, caller.user.as_ref().map_or("", User::as_str)].concat();
         let user = User::try_from(user).map_err(|error| Status::invalid_argument(error.to_string()))?;

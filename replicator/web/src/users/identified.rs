@@ -66,8 +66,7 @@ pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 
 /// Like [`bearer_token`], for a single `Authorization` value.
 pub(crate) fn bearer_in(authorization: &HeaderValue) -> Option<&str> {
-    let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    statemachine_wire::http::bearer_token(authorization.to_str().ok()?)
 }
 
 /// Returns `METHOD` for a request to `/v1/webhook/METHOD`, and None for all other requests.

@@ -7,7 +7,10 @@
 use serde::{Deserialize, Serialize};
 use statemachine::{Context as Entry, Output, TopicId};
 
-use super::wire::{CALL_FIELD, KEY_REUSED, KEY_SPENT, STALE, USER_PREFIX};
+use super::{
+    keys::RouteKey,
+    wire::{CALL_FIELD, STALE, USER_PREFIX},
+};
 use crate::{
     Context, Service, User,
     context::{hex, json},
@@ -17,17 +20,14 @@ use crate::{
 /// A map of two entries, the first key, and the marker of a string whose length takes four bytes.
 pub(crate) const PREFIX: &[u8] = b"\x82\xa6$route\xdb";
 const _: () = assert!(PREFIX.len() == CALL_FIELD.len() + 3);
-/// The white space that follows the JSON of a stored reply, by which the handler's next run recognises a retry.
-pub(super) const REPLAYED: char = '\n';
 /// The marker of a map of one entry, with which a plain call in MessagePack begins.
 const MAP_OF_ONE: u8 = 0x81;
 
 /// What must hold for a handler's request to be executed.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Conditions {
-    /// The `Idempotency-Key`, and the [`digest`] of its scope if the handler has named one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) once: Option<(String, Option<String>)>,
+    pub(super) once: Option<RouteKey>,
     /// The `cx.user` that the handler has seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) user: Option<User>,
@@ -96,14 +96,10 @@ pub(crate) fn execute<S: Service>(state: &mut S, cx: &mut Context<'_>, request: 
     let (Conditions { once, user, reads, room }, call) = Conditions::decode(request).ok_or("the call is malformed")?;
     cx.identify(&*state, login.clone());
     // A retry gets the first reply, whatever has changed since. So the key is bound to the call, and not to the reads.
-    if let Some((key, scope)) = &once {
-        // A service's own token may look like a login secret. Its renewal must not give a scope new keys.
-        let login = login.as_ref().filter(|_| scope.is_none() || cx.user.is_some());
-        let explain = |why: String| if why.ends_with(KEY_REUSED) { format!("{KEY_SPENT}: {why}") } else { why };
-        if cx.replay(key, login, Some(scope.as_deref().unwrap_or_default()), &call).map_err(explain)? {
-            cx.answer.push(REPLAYED as u8);
-            return Ok(());
-        }
+    if let Some(key) = once
+        && key.replay(cx, login.as_ref(), &call)?
+    {
+        return Ok(());
     }
     if cx.user != user {
         reject_as_stale("the caller's account has changed", "");

@@ -5,6 +5,8 @@ use std::ops::Range;
 use memchr::memmem;
 use percent_encoding::percent_decode;
 
+use super::wire::header_parameter;
+
 /// Maximum length of a multipart boundary (RFC 2046).
 const BOUNDARY_BYTES_MAX: usize = 70;
 
@@ -19,33 +21,13 @@ pub struct Part {
     pub content: Range<usize>,
 }
 
-/// Returns a parameter of a header such as `form-data; name="a"`. Browsers escape a quote as `%22`, other clients with
-/// a backslash.
-fn parameter(header: &str, wanted: &str) -> Option<String> {
-    let mut rest = header.split_once(';')?.1;
-    loop {
-        let (name, after) = rest.split_once('=')?;
-        let (value, after) = match after.trim_start().strip_prefix('"') {
-            Some(quoted) => {
-                let (end, _) = quoted.match_indices('"').find(|(at, _)| !quoted[..*at].ends_with('\\'))?;
-                (quoted[..end].replace("\\\"", "\"").replace("%22", "\""), &quoted[end..])
-            }
-            None => (after.split(';').next()?.trim().to_owned(), after),
-        };
-        if name.trim().eq_ignore_ascii_case(wanted) {
-            return Some(value);
-        }
-        rest = after.split_once(';')?.1;
-    }
-}
-
 /// Splits a body of the type `multipart/form-data`.
 ///
 /// # Errors
 /// If the form is malformed, with the reason.
 pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
     let broken = |why: &str| format!("the multipart form is broken: {why}");
-    let boundary = parameter(content_type, "boundary").filter(|it| (1..=BOUNDARY_BYTES_MAX).contains(&it.len()));
+    let boundary = header_parameter(content_type, "boundary").filter(|it| (1..=BOUNDARY_BYTES_MAX).contains(&it.len()));
     let delimiter = format!("\r\n--{}", boundary.ok_or_else(|| broken("its content-type has no valid boundary"))?);
     let delimiter = delimiter.as_bytes();
     let mut at = match body.starts_with(&delimiter[2..]) {
@@ -63,7 +45,7 @@ pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
         };
         let disposition = header("content-disposition").unwrap_or_default();
         parts.push(Part {
-            name: parameter(disposition, "name").ok_or_else(|| broken("a part has no name"))?,
+            name: header_parameter(disposition, "name").ok_or_else(|| broken("a part has no name"))?,
             file_name: file_name(disposition),
             media_type: header("content-type").map(str::to_owned),
             content: end.min(headers_end + 4)..end,
@@ -76,8 +58,8 @@ pub fn parts(content_type: &str, body: &[u8]) -> Result<Vec<Part>, String> {
 /// Returns the file name in a `Content-Disposition`. `filename*` takes precedence over `filename` (RFC 6266, section
 /// 4.3). If it can't be decoded and there is no `filename`, it is returned as it is, so that the part stays a file.
 fn file_name(disposition: &str) -> Option<String> {
-    let extended = parameter(disposition, "filename*");
-    extended.as_deref().and_then(decode_extended).or_else(|| parameter(disposition, "filename")).or(extended)
+    let extended = header_parameter(disposition, "filename*");
+    extended.as_deref().and_then(decode_extended).or_else(|| header_parameter(disposition, "filename")).or(extended)
 }
 
 /// Decodes a parameter of the form `CHARSET'LANGUAGE'TEXT`, such as `utf-8''M%C3%BCller.pdf` (RFC 8187).

@@ -229,7 +229,7 @@ impl Response {
         ResponseHead { status: self.status.unwrap_or(200), headers: self.headers.clone(), ..ResponseHead::default() }
     }
 
-    pub(crate) fn encode(&self, outcome: fn(ResponseHead) -> Outcome) -> Vec<u8> {
+    pub(crate) fn encode(&self, outcome: impl FnOnce(ResponseHead) -> Outcome) -> Vec<u8> {
         wire::encode_response(&outcome(self.head()), self.body())
     }
 

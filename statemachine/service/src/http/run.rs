@@ -15,17 +15,18 @@ use statemachine::{Context as Entry, Output, sha256};
 
 use super::{
     call::{self, Conditions},
-    wire::{self, Hashed, Outcome, Password},
+    keys::{RouteKey, UsedBy},
+    wire::{self, Hashed, Outcome, Password, ResponseHead},
 };
 use crate::{
     Context, HttpRequest, Response, Service, Source, Tables, User,
     context::{ERROR_BYTES_MAX, One},
     message_pack::Decoder,
-    once::{self, Sender, StoredAnswers},
+    once::{self, StoredAnswers},
 };
 
 /// A token begins with this, so that scanners for leaked secrets can recognise it.
-const TOKEN_PREFIX: &str = "rsmtoken";
+pub(super) const TOKEN_PREFIX: &str = "rsmtoken";
 /// The bytes by which the head of a run's query may grow before the next run.
 const HEAD_GROWTH_BYTES: usize = 64;
 const STRAYED: &str = "the handler has taken another path than before its request, so it depends on something that \
@@ -49,6 +50,7 @@ pub fn hash_token(token: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(sha256(&[b"token:", token.as_bytes()].concat()))
 }
 
+/// What a handler has seen before it called its request. The node passes it from that run to the next.
 #[derive(Default, Serialize, Deserialize)]
 struct Journal {
     user: Option<User>,
@@ -59,8 +61,8 @@ struct Journal {
     call: [u8; 16],
 }
 
-/// A run of a handler. The results of its functions are None where the handler must wait, and an error is a bug of the
-/// handler.
+/// One execution of a route's handler from its start, in a query. The results of its functions are None where the
+/// handler must wait for the node, and an error is a bug of the handler.
 pub struct Run {
     /// The query's context, with the node's time if that is later than the log's.
     entry: Entry,
@@ -69,9 +71,10 @@ pub struct Run {
     address: Option<String>,
     /// The verb, if it is one that may call no request.
     reading_verb: Option<&'static str>,
-    key: Option<String>,
-    /// Whether an earlier HTTP request has used `key`. A key with a scope is known to be used only after the request.
-    is_key_used: bool,
+    /// The user whom the node has authenticated.
+    login: Option<User>,
+    key: Option<RouteKey>,
+    key_used_by: UsedBy,
     seed: String,
     draws: Cell<u32>,
     hashes: Vec<Hashed>,
@@ -118,11 +121,11 @@ pub(crate) fn answer<S: Service>(
         None => (Journal { user: cx.user.clone(), time_us: entry.time_us, ..Journal::default() }, None),
     };
     let reading_verb = ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb);
-    let key = wire::find_header(&head.headers, "idempotency-key").filter(|_| reading_verb.is_none());
-    let sender = Sender { login: login.as_ref(), user: cx.user.as_ref(), scope: Some("") };
-    let is_key_used = match &reply {
-        Some(reply) => reply.ends_with(call::REPLAYED),
-        None => key.is_some_and(|key| stored.is_used(key, sender, entry.time_us)),
+    let key = reading_verb.is_none().then(|| RouteKey::find(&head.headers, login.as_ref())).flatten();
+    let key_used_by = match (&reply, &key) {
+        (Some(reply), _) if reply.as_bytes().ends_with(&[wire::REPLAYED]) => UsedBy::Caller,
+        (None, Some(key)) => key.used_by(stored, &cx, login.as_ref()),
+        _ => UsedBy::Nobody,
     };
     let run = Rc::new(Run {
         entry,
@@ -130,8 +133,9 @@ pub(crate) fn answer<S: Service>(
         visitor: cx.visitor.clone(),
         address: given.address,
         reading_verb,
-        key: key.map(str::to_owned),
-        is_key_used,
+        login,
+        key,
+        key_used_by,
         seed: given.seed,
         draws: Cell::new(0),
         hashes: given.hashes,
@@ -223,13 +227,18 @@ impl Run {
             let why = "the request and the results of its queries are too large for the cluster's limit on a request";
             return Response::from(why).with_status(413).encode(Outcome::Ok);
         }
+        let mut once = self.key.clone();
+        let key_owner = once.as_mut().map(|key| {
+            key.scope = (!scope.is_empty()).then(|| call::digest(scope));
+            key.owner(self.login.as_ref(), self.user.as_ref())
+        });
         let conditions = Conditions {
-            once: self.key.clone().map(|key| (key, (!scope.is_empty()).then(|| call::digest(scope)))),
+            once,
             user: journal.user.clone(),
             reads: journal.reads.iter().map(|(call, reply)| (call.clone(), call::digest(reply))).collect(),
             room,
         };
-        let outcome = Outcome::Call { journal_bytes: encoded.len() };
+        let outcome = Outcome::Call { journal_bytes: encoded.len(), key_owner };
         wire::encode_response(&outcome, &[encoded, conditions.encode(call)].concat())
     }
 
@@ -237,7 +246,7 @@ impl Run {
     pub fn hash(&self, password: &str, hash: Option<&str>) -> Option<Option<String>> {
         // A request that counts failed logins is executed once for each key, so it would miss all further guesses.
         let is_before_replay = self.reply.is_some() && !self.has_called.get();
-        if hash.is_some() && self.is_key_used && !is_before_replay {
+        if hash.is_some() && self.key_used_by != UsedBy::Nobody && !is_before_replay {
             self.pause.replace(Some(self.reject_used_key("no password is checked under it again")));
             return None;
         }
@@ -288,22 +297,22 @@ impl Run {
         match (self.has_called.get(), self.reply.is_some()) {
             (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
             (false, true) => panic!("{STRAYED}"),
-            // Anonymous callers share their keys, so the earlier request may be a stranger's.
-            (false, false) if self.is_key_used && !self.is_anonymous() => {
+            (false, false) if self.key_used_by == UsedBy::Caller => {
                 self.reject_used_key("the handler no longer reaches that call")
             }
-            _ => response.encode(Outcome::Ok),
+            _ => self.encode_response(&response),
         }
     }
 
-    fn is_anonymous(&self) -> bool {
-        self.user.is_none() && self.visitor.is_none()
+    fn encode_response(&self, response: &Response) -> Vec<u8> {
+        let key_user = self.key.as_ref().and(self.user.as_ref()).map(User::to_string).unwrap_or_default();
+        response.encode(|head| Outcome::Ok(ResponseHead { key_user, ..head }))
     }
 
     /// Returns the response to a retry that can't get its first result, and `why` not.
     fn reject_used_key(&self, why: &str) -> Vec<u8> {
         const SHARED: &str = "this idempotency key was used already, perhaps by another caller or for a failed login";
-        let why = format!("{}, and {why}", if self.is_anonymous() { SHARED } else { wire::KEY_SPENT });
-        Response::json(&One("invalid", &why)).with_status(409).encode(Outcome::Ok)
+        let why = format!("{}, and {why}", if self.key_used_by == UsedBy::Anybody { SHARED } else { wire::KEY_SPENT });
+        self.encode_response(&Response::json(&One("invalid", &why)).with_status(409))
     }
 }

@@ -29,7 +29,7 @@ fn answer_as(
     request: &[u8],
     now_us: i64,
 ) -> Result<String, String> {
-    match once.begin(key, sender, request, now_us)? {
+    match once.begin(key, sender, request, now_us).map_err(|error| error.to_string())? {
         Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
         Err(keyed) => {
             once.end(Some(keyed), format!("{now_us}").as_bytes(), now_us, SEED);

@@ -7,12 +7,20 @@ use crate::{
     HttpRequest, Response, Service, User,
     http::{
         hash_token,
-        wire::{self, Exchange, Hashed, Outcome, Rejection, RunHead, Step},
+        wire::{self, Exchange, Hashed, Outcome, Rejection, RunHead, Step, UsedKeys},
     },
 };
 
 /// A cluster's default limit on the size of a request.
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
+
+/// What a node would remember of the requests to routes.
+#[derive(Default)]
+pub(super) struct RoutesHost {
+    /// The number of requests so far, which seeds their random texts.
+    requests: u64,
+    used_keys: UsedKeys,
+}
 
 impl<S: Service> Harness<S> {
     /// Sends a request to the service's routes, as a node does. `user` is `&user`, or `None` for an anonymous caller.
@@ -25,15 +33,15 @@ impl<S: Service> Harness<S> {
         let is_routed = S::route_settings().is_some_and(|settings| settings.contains(request.path()));
         assert!(is_routed, "{} isn't among the paths of the routes", request.path());
         let user = [wire::USER_PREFIX, user.into().map_or("", User::as_str)].concat();
-        self.route_requests += 1;
+        self.routes.requests += 1;
         let run = RunHead {
             request: request.head(),
             address: Some("127.0.0.1".to_owned()),
-            seed: format!("{:x}", self.route_requests),
+            seed: format!("{:x}", self.routes.requests),
             bytes_max: REQUEST_BYTES_MAX,
             ..RunHead::default()
         };
-        Exchange::new(run, request.body().to_vec())
+        Exchange::new(run, request.body().to_vec(), &self.routes.used_keys)
             .and_then(|exchange| self.exchange(&user, exchange))
             .unwrap_or_else(|Rejection { status, why }| Response::from(why).with_status(status))
     }
@@ -48,7 +56,7 @@ impl<S: Service> Harness<S> {
                 Step::Hash(asked) => {
                     // As on a node, each hash has another salt.
                     let stored_salt = asked.hash.as_deref().and_then(|hash| hash.split('$').nth(2));
-                    let salt = stored_salt.map_or_else(|| self.route_requests.to_string(), str::to_owned);
+                    let salt = stored_salt.map_or_else(|| self.routes.requests.to_string(), str::to_owned);
                     let hash = format!("$test${salt}${}", hash_token(&[&*salt, &asked.password].concat()));
                     let result = asked.hash.as_ref().is_none_or(|stored| *stored == hash).then_some(hash);
                     exchange.add_hash(Hashed { asked, result });

@@ -16,6 +16,9 @@ impl<S: Service> Harness<S> {
     pub fn recorded(recording: &str) -> (Self, String) {
         let (machine, answer) = testing::Harness::recorded(recording);
         let answer = read_response(&answer).expect("a JSON request has a JSON answer");
-        (Self { machine, events: Vec::new(), to_tick: TICK, route_requests: 0 }, answer.to_string())
+        (
+            Self { machine, events: Vec::new(), to_tick: TICK, routes: super::http::RoutesHost::default() },
+            answer.to_string(),
+        )
     }
 }

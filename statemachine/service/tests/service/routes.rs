@@ -75,6 +75,12 @@ impl Door {
             "/check-and-count" if !cx.check_password(&text, &cx.hash().await).await => drop(cx.knock(vec![]).await),
             "/check-and-count" => {}
             "/count-and-check" => drop((cx.knock(vec![]).await, cx.check_password(&text, &cx.hash().await).await)),
+            "/code" | "/scoped-code" if text == "4711" => return Ok("a signed token".into()),
+            "/code" => drop(cx.knock(vec![]).await),
+            "/scoped-code" if text == "1234" => cx.add_token(String::new()).await,
+            "/scoped-code" => drop(cx.scope("ann").knock(vec![]).await),
+            "/last" if cx.has_token(String::new()).await => return Ok(Response::default().with_status(402)),
+            "/last" => cx.scope(key).add_token(String::new()).await,
             "/hasty" => drop(pin!(knock()).poll(&mut task::Context::from_waker(task::Waker::noop()))),
             "/login" | "/logout" => return Ok(Response::default().with_status(401)),
             "/peek" if cx.state().knocks == 0 => drop(knock().await),
@@ -138,12 +144,55 @@ fn key_belongs_to_its_scope_and_to_its_arguments() {
 
 #[test]
 fn repeated_key_gets_no_guess_past_a_counter() {
-    for path in ["/check-and-count", "/count-and-check"] {
+    for (path, status) in [("/check-and-count", 409), ("/count-and-check", 422)] {
         let mut door = Harness::<Door>::new();
         door.fetch(None, &post("/lock", "sesame"));
         let guess = |guess| door.fetch(None, &post(path, guess).with_header("idempotency-key", "1")).status;
-        assert_eq!(["barley", "oats", "sesame"].map(guess), [200, 409, 409].map(Some), "{path}");
+        assert_eq!(["barley", "oats", "sesame"].map(guess), [200, status, status].map(Some), "{path}");
         assert_eq!(door.state().knocks, 1);
+    }
+}
+
+#[test]
+fn key_that_is_repeated_with_other_guesses_tells_nothing_about_them() {
+    for (path, right) in [("/code", "4711"), ("/scoped-code", "4711"), ("/scoped-code", "1234")] {
+        let mut door = Harness::<Door>::new();
+        let mut guess = |guess: &str| {
+            // With a scope, a made-up login secret gives no new keys.
+            let visitor = (path != "/code").then(|| User::from(&*format!("login:{guess}")));
+            let response = door.fetch(visitor.as_ref(), &post(path, guess).with_header("idempotency-key", "1"));
+            (text(&response).0, text(&response).1.to_owned())
+        };
+        let [first, second, third, retry] = ["0001", "0002", right, "0001"].map(&mut guess);
+        assert_eq!([first.0, second.0, retry.0], [200, 422, 200], "{path}");
+        assert_eq!(third, second, "{path} {right}");
+        assert_eq!((door.state().knocks, door.state().tokens.len()), (1, 0));
+    }
+}
+
+#[test]
+fn misused_key_still_serves_other_users_and_scopes() {
+    let mut door = Harness::<Door>::new();
+    let keyed = |path, body| post(path, body).with_header("idempotency-key", "1");
+    assert_eq!(["1", "2"].map(|guess| door.fetch(None, &keyed("/code", guess)).status), [Some(200), Some(422)]);
+    assert_eq!(door.fetch(None, &keyed("/", "").with_header("key", "bob")).status, Some(418));
+    let cy = User::from("certificate:cy");
+    assert_eq!(["/logout", "/"].map(|path| door.fetch(&cy, &keyed(path, "")).status), [Some(401), Some(418)]);
+}
+
+#[test]
+fn retry_for_the_last_item_learns_that_it_has_got_it() {
+    let own = format!("theme=dark; session=rsmtoken{}", "a".repeat(35));
+    for (header, ann, bob) in
+        [("authorization", "Bearer ann", "Bearer bob"), ("cookie", &own, &own.replace("aa", "b1"))]
+    {
+        let mut door = Harness::<Door>::new();
+        let mut buy = |scope, token| {
+            let request = post("/last", "").with_header("idempotency-key", "1").with_header("key", scope);
+            let response = door.fetch(None, &request.with_header(header, token));
+            (text(&response).0, text(&response).1.contains("executed already"))
+        };
+        assert_eq!([buy("ann", ann), buy("ann", ann), buy("bob", bob)], [(200, false), (409, true), (402, false)]);
     }
 }
 

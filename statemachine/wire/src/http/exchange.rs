@@ -18,8 +18,9 @@ use std::fmt;
 use serde_json::Value;
 
 use super::{
-    CONNECTION_HEADERS, Hashed, KEY_BYTES_MAX, KEY_REUSED, Outcome, Password, RUN_PREFIX, ResponseHead, RunHead, STALE,
-    decode_response, encode_head, find_header, has_node_cookie, status_of_invalid,
+    CONNECTION_HEADERS, Hashed, KEY_BYTES_MAX, KEY_REUSED, KEY_SPENT, KeyOwner, Outcome, Password, REPLAYED,
+    RUN_PREFIX, ResponseHead, RunHead, STALE, UsedKeys, decode_response, encode_head, find_header, has_node_cookie,
+    status_of_invalid, used_keys::KeyedRequest,
 };
 
 /// Maximum length of a path with its query.
@@ -74,6 +75,10 @@ pub struct Exchange {
     reply: Vec<u8>,
     progress: Progress,
     stale_replies: usize,
+    /// Set if the request has an idempotency key.
+    keyed: Option<KeyedRequest>,
+    /// The key's owner in the handler's latest call.
+    key_owner: KeyOwner,
 }
 
 impl Exchange {
@@ -81,7 +86,7 @@ impl Exchange {
     ///
     /// # Errors
     /// If the request is invalid, or above a limit.
-    pub fn new(mut run: RunHead, mut body: Vec<u8>) -> Result<Self, Rejection> {
+    pub fn new(mut run: RunHead, mut body: Vec<u8>, used_keys: &UsedKeys) -> Result<Self, Rejection> {
         let head = &mut run.request;
         let bytes = head.path.len() + head.query.len();
         if bytes > TARGET_BYTES_MAX {
@@ -92,6 +97,7 @@ impl Exchange {
         if key.is_some_and(|key| !(1..=KEY_BYTES_MAX).contains(&key.len())) {
             return reject(400, format!("an Idempotency-Key must have 1 to {KEY_BYTES_MAX} bytes"));
         }
+        let keyed = key.map(|key| used_keys.watch(key, head, &body));
         let (cookies, mut headers): (Vec<_>, Vec<_>) = head.headers.drain(..).partition(|(name, _)| name == "cookie");
         headers.retain(|(name, _)| !CONNECTION_HEADERS.contains(&name.as_str()) && name != "proxy-authorization");
         // HTTP/2 may split the cookies into several headers, which an application gets as one (RFC 9113, 8.2.3).
@@ -111,6 +117,8 @@ impl Exchange {
             reply: Vec::new(),
             progress: Progress::Pending,
             stale_replies: 0,
+            keyed,
+            key_owner: KeyOwner::default(),
         })
     }
 
@@ -131,6 +139,11 @@ impl Exchange {
     /// If the module has rejected the run, or breaks a rule.
     pub fn receive(&mut self, result: &[u8]) -> Result<Step, Rejection> {
         match decode_response(result) {
+            Some((Outcome::Ok(head), _))
+                if self.progress == Progress::Pending && self.is_key_misused(&head.key_user) =>
+            {
+                reject_reused_key()
+            }
             Some((Outcome::Ok(mut head), body)) => {
                 head.check().or_else(|why| reject(500, why))?;
                 head.headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
@@ -144,9 +157,16 @@ impl Exchange {
             }
             Some((Outcome::Hash(password), _)) if self.head.hashes.len() < HASHES_MAX => Ok(Step::Hash(password)),
             Some((Outcome::Hash(_), _)) => reject(500, format!("a handler can hash or check {HASHES_MAX} passwords")),
-            Some((Outcome::Call { journal_bytes }, mut journal))
+            Some((Outcome::Call { journal_bytes, key_owner }, mut journal))
                 if self.progress == Progress::Pending && journal_bytes <= journal.len() =>
             {
+                // With a scope, the key may be new to its owner, although somebody else has misused it.
+                let owner = key_owner.unwrap_or_default();
+                let is_retry = || self.keyed.as_ref().is_some_and(|keyed| keyed.is_first(&owner));
+                if owner.scope.is_empty() && self.is_key_misused(&owner.user) && !is_retry() {
+                    return reject_reused_key();
+                }
+                self.key_owner = owner;
                 let request = journal.split_off(journal_bytes);
                 self.journal = journal;
                 Ok(Step::Execute(request))
@@ -154,6 +174,10 @@ impl Exchange {
             _ if is_from_other_module(result) => reject(503, "the module has changed: try again".to_owned()),
             _ => reject(500, text_in(result, "invalid").unwrap_or_else(|| "the module's result is malformed".into())),
         }
+    }
+
+    fn is_key_misused(&self, user: &str) -> bool {
+        self.keyed.as_ref().is_some_and(|keyed| keyed.is_misused(user, self.head.time_us))
     }
 
     /// Stores the result of a [`Step::Hash`].
@@ -166,6 +190,15 @@ impl Exchange {
     /// # Errors
     /// If the module has rejected the request, which has then changed nothing.
     pub fn add_reply(&mut self, reply: &[u8]) -> Result<(), Rejection> {
+        if let Some(keyed) = &self.keyed {
+            let is_ok = reply.starts_with(br#"{"ok":"#);
+            let is_spent = || text_in(reply, "invalid").is_some_and(|why| why.starts_with(KEY_SPENT));
+            if is_ok && !reply.ends_with(&[REPLAYED]) {
+                keyed.record_execution(&self.key_owner);
+            } else if (is_ok || is_spent()) && !keyed.record_repetition(&self.key_owner, self.head.time_us) {
+                return reject_reused_key();
+            }
+        }
         self.progress = match reply {
             _ if reply.starts_with(br#"{"ok":"#) => Progress::Executed,
             _ if reply.starts_with(br#"{"error":"#) => Progress::Refused,
@@ -198,6 +231,11 @@ impl Exchange {
 
 fn reject<T>(status: u16, why: String) -> Result<T, Rejection> {
     Err(Rejection { status, why })
+}
+
+/// The text is the same on each path of the handler, so that it tells nothing about a guess.
+fn reject_reused_key<T>() -> Result<T, Rejection> {
+    reject(422, format!("this idempotency key {KEY_REUSED}"))
 }
 
 /// Whether a module without routes of this kind has replied, because of a swap since the request arrived.

@@ -57,8 +57,8 @@ async function buy(customer, credit) {
   const [bought, expected] = [await notesOf(headers), Math.min(credit, BUYERS)];
   assert.deepEqual([bought.length, new Set(bought).size], [expected, expected], `${customer} has bought ${bought}`);
   for (const [at, { status, text, retries }] of responses.entries()) {
-    // A retry passes the handler's check again, and its own purchase may have been the last.
-    const allowed = !bought.includes(`${at}`) ? [402] : retries > 0 ? [201, 402] : [201];
+    // A retry passes the handler's check again, and its own purchase may have been the last. 409 tells it so.
+    const allowed = !bought.includes(`${at}`) ? [402] : retries > 0 ? [201, 409] : [201];
     assert.ok(allowed.includes(status), `buyer ${at} of ${customer}, after ${retries} retries: ${status} ${text}`);
   }
   return responses.reduce((sum, { retries }) => sum + retries, 0);

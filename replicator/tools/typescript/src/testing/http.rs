@@ -57,7 +57,7 @@ fn call_route(service: &mut Service, user: &User, request: RequestHead, body: Ve
         bytes_max: Limits::default().request_bytes.into(),
         ..RunHead::default()
     };
-    let mut exchange = Exchange::new(run, body)?;
+    let mut exchange = Exchange::new(run, body, &service.used_keys)?;
     loop {
         let query = exchange.next_run(service.time_us);
         let mut call = |is_query, bytes: Vec<u8>| service.call(is_query, Some(user.clone()), None, bytes.into());

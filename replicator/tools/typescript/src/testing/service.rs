@@ -14,6 +14,7 @@ use replicator_types::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use statemachine_wire::http::UsedKeys;
 
 use super::{carrier, http::HttpRequest};
 
@@ -68,6 +69,7 @@ pub(super) struct Service {
     queries: u64,
     /// The number of HTTP requests so far, which seeds their random texts.
     pub(super) http_requests: u64,
+    pub(super) used_keys: UsedKeys,
 }
 
 /// The initial configuration, limits, time and state of a service under test.
@@ -105,6 +107,7 @@ impl Service {
             logs_read: 0,
             queries: 0,
             http_requests: 0,
+            used_keys: UsedKeys::default(),
         };
         let genesis = Genesis {
             cluster: ClusterId([1; 16]),

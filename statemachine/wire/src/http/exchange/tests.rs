@@ -4,12 +4,13 @@ use crate::http::{RequestHead, decode_run, encode_response};
 fn exchange(verb: &str, headers: &[(&str, &str)]) -> Result<Exchange, Rejection> {
     let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let head = RequestHead { verb: verb.to_owned(), path: "/api".to_owned(), headers, ..RequestHead::default() };
-    Exchange::new(RunHead { request: head, ..RunHead::default() }, b"body".to_vec())
+    Exchange::new(RunHead { request: head, ..RunHead::default() }, b"body".to_vec(), &UsedKeys::default())
 }
 
 /// Plays a run that calls a request, and gives the request this `reply`.
 fn call(exchange: &mut Exchange, reply: &str) -> Result<(), Rejection> {
-    let step = exchange.receive(&encode_response(&Outcome::Call { journal_bytes: 7 }, b"journalrequest"))?;
+    let step =
+        exchange.receive(&encode_response(&Outcome::Call { journal_bytes: 7, key_owner: None }, b"journalrequest"))?;
     assert!(matches!(step, Step::Execute(request) if request == b"request"));
     exchange.add_reply(reply.as_bytes())
 }

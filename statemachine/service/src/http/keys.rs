@@ -1,0 +1,110 @@
+//! Decides who owns the `Idempotency-Key` of a request to a route.
+//!
+//! The reply is stored for the *scope* that the handler names, or else for the caller's user or login. A handler names
+//! its scope only when it calls its request, and a retry may fail a check before that. So the key is also marked as used
+//! for the caller's tokens, which a run knows from its start.
+
+use std::collections::BTreeSet;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use serde::{Deserialize, Serialize};
+use statemachine::sha256;
+
+use super::{
+    run::{TOKEN_PREFIX, hash_token},
+    wire::{self, Headers, KEY_SPENT, KeyOwner, REPLAYED},
+};
+use crate::{
+    Context, Source, User,
+    once::{KeyError, Sender, StoredAnswers},
+};
+
+/// The length of a token from [`Run::new_token`](super::Run::new_token).
+const TOKEN_BYTES: usize = 43;
+/// The stored scope of a key for which the handler has named none: the result of [`hash_tokens`] for no tokens.
+const NO_SCOPE: &str = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU";
+
+/// An idempotency key with its owners, as the log has it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct RouteKey {
+    key: String,
+    /// A hash of the scope that the handler has named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) scope: Option<String>,
+    /// A hash of the caller's tokens, if the request has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tokens: Option<String>,
+}
+
+/// Who has used a key for an earlier request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UsedBy {
+    Nobody,
+    /// An anonymous caller without a scope. All of them share their keys.
+    Anybody,
+    Caller,
+}
+
+impl RouteKey {
+    /// Returns the key in `headers`, without a scope. `login` is the user whom the node has authenticated.
+    pub(super) fn find(headers: &Headers, login: Option<&User>) -> Option<Self> {
+        let key = wire::find_header(headers, "idempotency-key")?.to_owned();
+        // A token that the node has verified stands for `login`.
+        let bearer = wire::find_header(headers, "authorization").and_then(wire::bearer_token);
+        let bearer = bearer.filter(|_| login.is_none_or(|login| login.source() == Source::Login));
+        let own = headers.iter().flat_map(|(_, value)| {
+            value.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| value.get(at..at + TOKEN_BYTES))
+        });
+        let tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
+        Some(Self { key, scope: None, tokens: (!tokens.is_empty()).then(|| hash_tokens(tokens)) })
+    }
+
+    /// Tells who has used the key, as far as that is known without the handler's scope.
+    pub(super) fn used_by(&self, stored: &StoredAnswers, cx: &Context<'_>, login: Option<&User>) -> UsedBy {
+        let is_used =
+            |user, scope| stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, cx.entry.time_us);
+        match self.tokens.as_deref() {
+            Some(tokens) if is_used(None, tokens) => UsedBy::Caller,
+            _ if !is_used(cx.user.as_ref(), NO_SCOPE) => UsedBy::Nobody,
+            _ if login.is_some() => UsedBy::Caller,
+            _ => UsedBy::Anybody,
+        }
+    }
+
+    /// Returns the login whose namespace has the key. A service's own token may look like a login secret, and its
+    /// renewal must not give a scope new keys.
+    fn owning_login<'a>(&self, login: Option<&'a User>, user: Option<&User>) -> Option<&'a User> {
+        login.filter(|_| self.scope.is_none() || user.is_some())
+    }
+
+    /// Describes the key's namespace to the node.
+    pub(super) fn owner(&self, login: Option<&User>, user: Option<&User>) -> KeyOwner {
+        let name = |user: Option<&User>| user.map(User::to_string).unwrap_or_default();
+        let login = self.owning_login(login, user).filter(|_| user.is_none());
+        KeyOwner { user: name(user), login: name(login), scope: self.scope.clone().unwrap_or_default() }
+    }
+
+    /// Responds with the stored reply to `call`, and returns true, if there is one.
+    ///
+    /// # Errors
+    /// If the key can't be used for `call`.
+    pub(super) fn replay(&self, cx: &mut Context<'_>, login: Option<&User>, call: &[u8]) -> Result<bool, String> {
+        let explain = |error| match error {
+            KeyError::Reused(_) => format!("{KEY_SPENT}: {error}"),
+            _ => error.to_string(),
+        };
+        let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
+        if cx.replay(&self.key, owner, Some(scope), call).map_err(explain)? {
+            cx.answer.push(REPLAYED);
+            return Ok(true);
+        }
+        self.tokens.as_ref().map_or(Ok(()), |tokens| cx.mark_key(&self.key, login, tokens)).map_err(explain)?;
+        Ok(false)
+    }
+}
+
+/// Hashes a caller's tokens. A module of 0.8 has stored its keys under this hash, so they hold across an upgrade.
+fn hash_tokens(tokens: BTreeSet<&str>) -> String {
+    let hashes = BTreeSet::from_iter(tokens.into_iter().map(|token| format!("stand-in_{}", hash_token(token))));
+    BASE64_URL_SAFE_NO_PAD.encode(sha256(String::from_iter(hashes).as_bytes()))
+}
