@@ -29,17 +29,14 @@ struct Finder<'a> {
     tested: BTreeSet<String>,
     /// The needs of the declaration that is being visited.
     needs: Vec<Need>,
-    /// The names that the declaration that is being visited binds. swc takes a name for a global if a closure in a
-    /// `catch` or a loop's head uses it before its binding, as `b` in `catch ({ a = () => b, b })`.
-    bound: BTreeSet<String>,
     /// Whether the declaration that is being visited applies `typeof` to a global.
     is_guarded: bool,
 }
 
 /// Returns the call graph of `program`, whose scopes must be resolved, and whose types must be stripped.
 pub(crate) fn find(file: &File<'_>, program: &Program) -> CallGraph {
-    let (graph, namespaces, tested, needs, bound) = Default::default();
-    let mut finder = Finder { file, graph, namespaces, tested, needs, bound, is_guarded: false };
+    let (graph, namespaces, tested, needs) = Default::default();
+    let mut finder = Finder { file, graph, namespaces, tested, needs, is_guarded: false };
     match program {
         Program::Module(module) => {
             let declarations = || module.body.iter().filter_map(ModuleItem::as_module_decl);
@@ -130,8 +127,7 @@ impl Finder<'_> {
 
     /// Assigns the needs that were found since the last call to each of `names`.
     fn finish(&mut self, names: &[String]) {
-        let (mut needs, bound) = (std::mem::take(&mut self.needs), std::mem::take(&mut self.bound));
-        needs.retain(|need| !matches!(need, Need::Global { name, .. } if bound.contains(name)));
+        let needs = std::mem::take(&mut self.needs);
         if !std::mem::take(&mut self.is_guarded) {
             for name in names {
                 self.graph.declarations.entry(name.clone()).or_default().extend_from_slice(&needs);
@@ -172,6 +168,16 @@ impl Finder<'_> {
         }
     }
 
+    /// Visits `node`, in which the names `bound` are no globals. swc takes a name for a global if a closure in a `catch`
+    /// or a loop's head uses it before its binding, as `b` in `catch ({ a = () => b, b })`.
+    fn visit_in_scope_of(&mut self, node: &impl VisitWith<Self>, bound: Vec<Id>) {
+        let count = self.needs.len();
+        node.visit_children_with(self);
+        let is_bound =
+            |need: &mut Need| matches!(need, Need::Global { name, .. } if bound.iter().any(|id| id.0 == **name));
+        self.needs.extract_if(count.., is_bound).for_each(drop);
+    }
+
     /// Visits `node` for its tests of globals. Keeps its needs only if the file is the author's.
     fn visit_unless_in_package(&mut self, node: &impl VisitWith<Self>) {
         let count = self.needs.len();
@@ -200,8 +206,12 @@ impl Visit for Finder<'_> {
         expression.visit_children_with(self);
     }
 
-    fn visit_binding_ident(&mut self, name: &BindingIdent) {
-        self.bound.extend((!self.file.is_global(name)).then(|| name.sym.to_string()));
+    fn visit_var_decl(&mut self, declaration: &VarDecl) {
+        self.visit_in_scope_of(&declaration.decls, find_pat_ids(&declaration.decls));
+    }
+
+    fn visit_catch_clause(&mut self, clause: &CatchClause) {
+        self.visit_in_scope_of(clause, find_pat_ids(&clause.param));
     }
 
     fn visit_member_expr(&mut self, member: &MemberExpr) {

@@ -314,10 +314,11 @@ fn undefined_global_in_own_typescript_fails_the_build_unless_it_is_guarded() {
         const hasBuffer = typeof Buffer === 'function'; enum E { A = 1, B = A }
         export function a(process: Stream) { return [process, arguments, hasBuffer && Buffer, Polyfilled, E.B]; }
         export const b = () => typeof window === 'object' && document.title, c = () => setTimeout(b);
-        export const d = () => [globalThis.Deno && Deno.pid, 'Bun' in globalThis && Bun.version, console.time()];";
+        export const d = () => [globalThis.Deno && Deno.pid, 'Bun' in globalThis && Bun.version, console.time()]; \
+        try { for (const { e = () => f, f } of []); } catch ({ g = () => h, h }) {}";
     project.write("app/app.ts", guarded);
     assert_eq!(project.check_globals().unwrap(), ["app.ts:5: console.time()", "old.cjs:2: self"]);
-    let unguarded = "export class A { b() { return new WeakRef(this); } }\nexport default () => ({ process });";
+    let unguarded = "export class A { b() { return new WeakRef(this); } }\nexport default () => ({ process, f: (process) => process });";
     project.write("app/app.ts", format!("{guarded}\n{unguarded}"));
     assert_eq!(project.check_globals().unwrap_err(), ["app.ts:6: WeakRef", "app.ts:7: process"]);
 }
