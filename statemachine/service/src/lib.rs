@@ -311,7 +311,10 @@ pub mod __private {
         interface::{NO_TOPICS, check_argument},
         requests::{configuration, convert_timer, no_method, no_query, without_configuration},
         returned::{Owned, Plain, Returned},
-        timers::{Schedule, dropped::dropped_fields},
+        timers::{
+            Schedule,
+            dropped::{PathStep, dropped_fields},
+        },
     };
 
     /// Gives a service's state the cluster's configuration.

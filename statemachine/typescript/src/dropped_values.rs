@@ -1,9 +1,12 @@
 //! The native side of `runtime/workflows/dropped.js`: finds the stored values of a workflow run that a type drops.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use serde_json::{Value as Json, value::RawValue};
-use service::__private::dropped_fields;
+use service::{
+    __private::{PathStep, dropped_fields},
+    sql::is_similar,
+};
 
 use crate::{
     binding::{Arguments, add_functions},
@@ -18,27 +21,93 @@ pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"droppedFields", list_dropped_fields)]);
 }
 
-/// For each path without its indexes, such as `.to.phone`: the number of dropped values, and a hash of their full paths.
+/// The values that one read drops.
+///
+/// A run may have read thousands of rows with the same unread fields. So values whose paths differ only in their first
+/// index form a [`Group`], which is found by the hash of the remaining path.
 #[derive(Default)]
-pub(crate) struct DroppedFields(BTreeMap<String, (u32, u32)>);
+pub(crate) struct DroppedFields(BTreeMap<u32, Group>);
+
+struct Group {
+    /// The path for people, such as `.to.phone`.
+    name: String,
+    /// The first indexes of the paths, in ascending order. A path without an index has 0.
+    ranges: Vec<Range<usize>>,
+}
 
 impl DroppedFields {
-    /// Counts the value at `path`, such as `.to[0].phone`.
-    pub(crate) fn add(&mut self, path: &str) {
-        let mut parts = path.split('[');
-        let mut name = parts.next().unwrap_or_default().to_owned();
-        name.extend(parts.map(|part| part.split_once(']').map_or(part, |(_, rest)| rest)));
-        let (count, paths) = self.0.entry(name).or_default();
-        (*count, *paths) = (*count + 1, hash(*paths, path.as_bytes()));
+    /// Adds the value at `path` within the value at `parent`, which is read as `kind`.
+    pub(crate) fn add(&mut self, parent: &[PathStep<'_>], path: &[PathStep<'_>], kind: Option<&Type>) {
+        let (mut id, mut first_index) = (0, None);
+        for step in parent.iter().chain(path) {
+            match *step {
+                PathStep::Index(index) if first_index.is_none() => first_index = Some(index),
+                PathStep::Index(index) => id = hash(id, &(index as u32).to_le_bytes()),
+                PathStep::Field(name) => id = hash(id, name.as_bytes()),
+                PathStep::Rounded => id = hash(id, b"\0"),
+            }
+        }
+        let new_group = || Group { name: name_of(parent, None) + &name_of(path, kind), ranges: Vec::new() };
+        let (ranges, index) = (&mut self.0.entry(id).or_insert_with(new_group).ranges, first_index.unwrap_or(0));
+        match ranges.last_mut() {
+            Some(last) if last.end == index => last.end += 1,
+            _ => ranges.push(index..index + 1),
+        }
     }
 
-    /// Returns a list of `[name, count, hash]`.
-    pub(crate) fn into_value(self) -> Value {
-        let field = |(name, (count, hash)): (String, (u32, u32))| {
-            Value::array(vec![name.as_str().into(), f64::from(count).into(), f64::from(hash).into()])
-        };
-        Value::array(self.0.into_iter().map(field).collect())
+    /// Adds the [fields](dropped_fields) of the `stored` JSON at `parent` that are missing in `decoded`, which is the
+    /// result of decoding `stored` as `kind`.
+    pub(crate) fn add_missing(
+        &mut self,
+        parent: &[PathStep<'_>],
+        stored: &str,
+        (kind, decoded): (&Type, &Value),
+        is_alias: fn(&str, &str) -> bool,
+    ) -> Result<()> {
+        let converted = encode::to_json(kind, decoded, "value")?;
+        if converted != stored {
+            let stored = parse(stored);
+            dropped_fields(&stored, &parse(&converted), is_alias)
+                .iter()
+                .for_each(|path| self.add(parent, path, Some(kind)));
+        }
+        Ok(())
     }
+
+    /// Returns a list of `[name, hash, start, end]`, with an item for each range.
+    pub(crate) fn into_value(self) -> Value {
+        let items = self.0.iter().flat_map(|(id, Group { name, ranges })| {
+            let number = |number: usize| Value::from(number as f64);
+            ranges.iter().map(move |range| {
+                vec![name.as_str().into(), f64::from(*id).into(), number(range.start), number(range.end)]
+            })
+        });
+        Value::array(items.map(Value::array).collect())
+    }
+}
+
+/// Spells a `path` within `kind` without its indexes. The keys of a record are users' data, so each becomes `*`.
+fn name_of(path: &[PathStep<'_>], kind: Option<&Type>) -> String {
+    let Some((step, rest)) = path.split_first() else { return String::new() };
+    let variants = match kind.map(Type::required) {
+        Some(Type::Union(variants)) => variants.iter().map(|variant| variant.required()).collect(),
+        kind => Vec::from_iter(kind),
+    };
+    let known = variants.into_iter().find_map(|variant| match (variant, step) {
+        (Type::List(item, _), PathStep::Index(_)) => Some((false, item)),
+        (Type::Record(value), PathStep::Field(_)) => Some((true, value)),
+        (Type::Object(object), PathStep::Field(name)) => {
+            object.fields.iter().find(|field| is_similar(&field.name, name)).map(|field| (false, &field.kind))
+        }
+        _ => None,
+    });
+    let spelled = match (step, known) {
+        (_, Some((true, _))) => ".*".to_owned(),
+        (PathStep::Field(name), _) => format!(".{name}"),
+        (PathStep::Index(_), _) => String::new(),
+        (PathStep::Rounded, _) => " (rounded)".to_owned(),
+    };
+    spelled + &name_of(rest, known.map(|(_, kind)| &**kind))
 }
 
 /// Implements `droppedFields(json, type)`. Returns null if `type` can't decode `json`.
@@ -46,20 +115,8 @@ fn list_dropped_fields(arguments: &Arguments<'_>) -> Result<Value> {
     let (json, kind) = (arguments.text(0)?, Type::of(arguments.get(1))?);
     let Ok(decoded) = Decoder::new(&kind, Path::Root("value")).read_json(&json) else { return Ok(Value::NULL) };
     let mut dropped = DroppedFields::default();
-    find_dropped_paths(&json, &kind, &decoded, |_, _| false)?.iter().for_each(|path| dropped.add(path));
+    dropped.add_missing(&[], &json, (&kind, &decoded), |_, _| false)?;
     Ok(dropped.into_value())
-}
-
-/// Returns the paths of the [fields](dropped_fields) of the `stored` JSON that are missing in `decoded`, which
-/// is the result of decoding `stored` as `kind`.
-pub(crate) fn find_dropped_paths(
-    stored: &str,
-    kind: &Type,
-    decoded: &Value,
-    is_alias: fn(&str, &str) -> bool,
-) -> Result<Vec<String>> {
-    let converted = encode::to_json(kind, decoded, "value")?;
-    Ok(if converted == stored { Vec::new() } else { dropped_fields(&parse(stored), &parse(&converted), is_alias) })
 }
 
 /// Parses `json`. A part that [`Json`] can't hold, such as SQLite's infinity `9e999`, becomes a string: decoders skip

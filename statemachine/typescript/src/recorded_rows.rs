@@ -4,14 +4,17 @@
 //! with the row type of the current code. So a new version gets the values that it would have read itself, or an error.
 
 use base64ct::{Base64, Encoding as _};
-use service::sql::{
-    is_similar, json_text,
-    rusqlite::types::{Value as SqlValue, ValueRef},
+use service::{
+    __private::PathStep,
+    sql::{
+        is_similar, json_text,
+        rusqlite::types::{Value as SqlValue, ValueRef},
+    },
 };
 
 use crate::{
     binding::{Arguments, add_functions},
-    dropped_values::{DroppedFields, find_dropped_paths},
+    dropped_values::DroppedFields,
     js::{Kind, Result, Thrown, Value, safe_integer},
     rows::{RowReader, typed, untyped},
     statement::{execute, no_row, parameter},
@@ -89,28 +92,34 @@ fn list_dropped(arguments: &Arguments<'_>) -> Result<Value> {
         }
         for (index, row) in record[1..].iter().enumerate() {
             let value = decode(&row.elements()?[at])?;
-            let paths = match column_kind {
-                Some(kind) => find_dropped_in_column(ValueRef::from(&value), kind)?,
-                None => Vec::from_iter((value != SqlValue::Null).then(String::new)),
-            };
-            paths.iter().for_each(|path| dropped.add(&format!("[{index}].{name}{path}")));
+            let path = [PathStep::Index(index), PathStep::Field(name)];
+            match column_kind {
+                Some(kind) => add_dropped_in_column(&mut dropped, &path, ValueRef::from(&value), kind)?,
+                None if value != SqlValue::Null => dropped.add(&path, &[], None),
+                None => {}
+            }
         }
     }
     Ok(dropped.into_value())
 }
 
-/// Returns the paths of the values that are lost when a replay reads `column` as `kind`.
-fn find_dropped_in_column(column: ValueRef<'_>, kind: &Type) -> Result<Vec<String>> {
+/// Adds the values that are lost when a replay reads `column`, which is at `path`, as `kind`.
+fn add_dropped_in_column(
+    dropped: &mut DroppedFields,
+    path: &[PathStep<'_>],
+    column: ValueRef<'_>,
+    kind: &Type,
+) -> Result<()> {
     // A column that can't be read fails the replay. Text and bytes are read whole.
     let read = typed(kind, column, Path::Root("row")).ok();
     let Some(read) = read.filter(|read| read.kind() != Kind::String && read.as_bytes().is_none()) else {
-        return Ok(Vec::new());
+        return Ok(());
     };
     let json = match column {
         ValueRef::Integer(integer) => Some(integer.to_string()),
         _ => json_text(column).map(|json| String::from_utf8_lossy(&json).into_owned()),
     };
-    json.map_or(Ok(Vec::new()), |json| find_dropped_paths(&json, kind, &read, is_similar))
+    json.map_or(Ok(()), |json| dropped.add_missing(path, &json, (kind, &read), is_similar))
 }
 
 /// Encodes an SQL value for the journal. Values that wouldn't survive a JSON round trip become `[tag, text]`.

@@ -343,13 +343,13 @@ impl NewMachine {
         };
         let mut machine = self.machine;
         let reached = ModuleState::of(&mut machine, &**modules, &mut |_| {})?;
-        let timers_fit = find_unknown_timers(&reached, &mut { machine })?.is_empty();
+        let can_run_timers = find_unknown_timers(&reached, &mut { machine })?.is_empty();
         // The search for variables changes the state, so it gets a copy.
         let variables = match is_typescript(&compared.old.1) {
             true => find_lost_variables(&mut copy(&mut old, modules)?)?,
             false => Vec::new(),
         };
-        compared.states = match compared.compare_states(old, &reached, timers_fit, modules) {
+        compared.states = match compared.compare_states(old, &reached, can_run_timers, modules) {
             Err(OfflineError::ModuleRefused(refusal)) => StateComparison::Refused(refusal),
             states => states?,
         };
@@ -361,18 +361,18 @@ impl NewMachine {
 impl ModuleComparison {
     /// Restores the `old` state machine's final snapshot with the new module. Compares the result with that snapshot to
     /// find data loss, and with `reached`, the new module's state after applying the log, to find divergence.
-    /// `timers_fit` is true if the new module can run all timers in `reached`.
+    /// `can_run_timers` is true if the new module can run all timers in `reached`.
     fn compare_states(
         &mut self,
         mut old: Machine,
         reached: &ModuleState,
-        timers_fit: bool,
+        can_run_timers: bool,
         modules: &Modules,
     ) -> Result<StateComparison, OfflineError> {
         let written = ModuleState::of(&mut old, modules, &mut |_| {})?;
         let was_nearly_all = self.state_bytes >= LARGE_STATE_BYTES.max(written.bytes() - written.bytes() / 20);
         let waiting = WaitingRuns::list(&mut old)?;
-        if was_nearly_all && timers_fit && !waiting.has_runs && written.first_difference(reached).is_none() {
+        if was_nearly_all && can_run_timers && !waiting.has_runs && written.first_difference(reached).is_none() {
             return Ok(StateComparison::Equal { bytes: reached.bytes() });
         }
         let kept;

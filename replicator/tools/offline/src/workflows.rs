@@ -13,6 +13,8 @@ use crate::{FuelUse, Loss, LossKind, OfflineError};
 /// The privileged user that may query a module's workflow runs.
 pub const WORKFLOWS_USER: &str = "operator:workflows";
 const EXAMPLES_MAX: usize = 10;
+/// Maximum number of dropped fields that are named.
+const LABELS_MAX: usize = 50;
 /// Maximum number of workflow runs replayed per query. Batches shrink if they exceed the fuel limit.
 const BATCH_RUNS: usize = 128;
 
@@ -39,7 +41,7 @@ pub struct StrandedRuns {
     drops: BTreeMap<String, DroppedValues>,
     /// The ids of the runs that have stored too many values to search them for losses.
     #[serde(skip)]
-    unsearched: Vec<String>,
+    unsearched: BTreeSet<String>,
 }
 
 /// The stored values of one run, waiting or done, that are lost when a module decodes them with its types.
@@ -47,9 +49,9 @@ pub struct StrandedRuns {
 struct DroppedValues {
     run: String,
     workflow: String,
-    /// For each label, such as `the field phone of the arguments`: an id for each read that drops such values, which is
-    /// the same in all versions, and the number of these values.
-    counts: BTreeMap<String, Vec<(u32, u64)>>,
+    /// For each label, such as `the field phone of the arguments`: an id, and the start and the end of a range of
+    /// indexes. An id and an index together name one value in all versions.
+    ranges: BTreeMap<String, Vec<(u32, u32, u32)>>,
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -149,22 +151,33 @@ impl StrandedRuns {
     /// the swap: the operator has accepted their loss, or the run has never read them.
     fn losses_since(&self, before: &Self) -> Vec<Loss> {
         let mut sums = BTreeMap::<String, u64>::new();
-        for DroppedValues { run, workflow, counts } in self.drops.values() {
-            let old = before.drops.get(run).into_iter().flat_map(|old| old.counts.values().flatten());
-            let known = BTreeSet::from_iter(old);
-            for (label, reads) in counts {
-                for (_, count) in reads.iter().filter(|read| !known.contains(read)) {
-                    *sums.entry(format!("{workflow}: {label}")).or_default() += count;
+        let values = |ranges: &[(u32, u32, u32)]| -> Vec<_> {
+            ranges.iter().flat_map(|&(id, start, end)| (start..end).map(move |index| (id, index))).collect()
+        };
+        let unsearched = &self.unsearched | &before.unsearched;
+        for DroppedValues { run, workflow, ranges } in self.drops.values().filter(|it| !unsearched.contains(&it.run)) {
+            let old = before.drops.get(run).into_iter().flat_map(|old| old.ranges.values());
+            let mut known = BTreeSet::from_iter(old.flat_map(|ranges| values(ranges)));
+            for (label, ranges) in ranges {
+                let count = values(ranges).into_iter().filter(|value| known.insert(*value)).count() as u64;
+                let what = format!("{workflow}: {label}");
+                let is_named = sums.len() < LABELS_MAX || sums.contains_key(&what);
+                if count > 0 {
+                    *sums.entry(if is_named { what } else { format!("{workflow}: further values") }).or_default() +=
+                        count;
                 }
             }
         }
         let losses =
             sums.into_iter().map(|(what, count)| Loss { what, kind: LossKind::RunValues, count, moved_to: None });
-        let risks = self.unsearched.iter().take(EXAMPLES_MAX).map(|run| {
-            let what = format!("run {run:?} has read too much to check whether the new types drop some of its values");
-            Loss { what, kind: LossKind::Risk, count: 1, moved_to: None }
+        let risk = unsearched.first().map(|run| {
+            let count = unsearched.len() as u64;
+            let what = format!(
+                "runs such as {run:?} ({count} in all) have read too much to check which values the new types drop"
+            );
+            Loss { what, kind: LossKind::Risk, count, moved_to: None }
         });
-        losses.chain(risks).collect()
+        losses.chain(risk).collect()
     }
 
     fn add_change(&mut self, Change { run, workflow, calls, digest }: &Change) {
@@ -213,6 +226,9 @@ impl StrandedRuns {
 
     /// Replays up to `limit` runs whose ids follow `after`. Fails if that takes more than `apply_fuel`: privileged
     /// queries get more fuel, but a real workflow step wouldn't.
+    ///
+    /// A single run is measured again without the search for dropped values. If only that search has failed, the run is
+    /// added to `unsearched`.
     fn check_batch(&mut self, machine: &mut Machine, after: &str, limit: usize) -> Result<Batch, OfflineError> {
         let mut query = json!({ "$check_runs": { "after": after, "limit": limit, "replays": true } });
         let searched = ask(machine, &query);

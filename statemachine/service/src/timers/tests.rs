@@ -167,7 +167,14 @@ fn only_missing_fields_with_a_value_and_rounded_numbers_count_as_dropped() {
         (r#"{"a":9007199254740993,"b":1,"c":0.5}"#, r#"{"a":9007199254740992.0,"b":1.0,"c":0.5}"#, &[".a (rounded)"]),
     ] {
         let [old, new] = [stored, converted].map(|json| serde_json::from_str(json).unwrap());
-        assert_eq!(dropped::dropped_fields(&old, &new, |_, _| false), expected, "{stored} as {converted}");
+        let spell = |step: &dropped::PathStep<'_>| match step {
+            dropped::PathStep::Field(name) => format!(".{name}"),
+            dropped::PathStep::Index(index) => format!("[{index}]"),
+            dropped::PathStep::Rounded => " (rounded)".to_owned(),
+        };
+        let paths = dropped::dropped_fields(&old, &new, |_, _| false);
+        let paths: Vec<String> = paths.iter().map(|path| path.iter().map(spell).collect()).collect();
+        assert_eq!(paths, expected, "{stored} as {converted}");
     }
 }
 

@@ -8,22 +8,19 @@ import { native } from "./native.js";
 /** @import { Type } from "../types.js" */
 /** @import { DroppedField } from "./native.js" */
 
-/** The limit on the labels of one run. */
-const LABELS_MAX = 20;
 const NAME_LENGTH_MAX = 100;
 
 /** A stored value that is dropped as a whole. @type {DroppedField[]} */
-const WHOLE = [["", 1, 0]];
+const WHOLE = [["", 0, 0, 1]];
 
 export class DroppedValues {
   /**
-   * For each label, such as "the field phone of the arguments": an id for each read that drops such values, and their
-   * number. An id is a hash of `place` and of the values' paths. So it is the same in all versions, and the host can tell
-   * which losses are new.
-   * @type {Map<string, [id: number, count: number][]>}
+   * The dropped values by a label, such as "the field phone of the arguments". An id is a hash of `place` and of a path
+   * without its first index. With that index, it names a value in all versions, so the host can tell which losses are new.
+   * @type {Map<string, [id: number, start: number, end: number][]>}
    */
-  counts = new Map();
-  /** The position of the stored value that is being read, in the run's journal or among its messages. */
+  ranges = new Map();
+  /** Where the value that is being read is stored: "2" for a step's event, "2.1" for its first call, or "message 0". */
   place = "";
 
   /**
@@ -50,12 +47,11 @@ export class DroppedValues {
 
   /** @type {(subject: string, fields: DroppedField[]) => void} */
   #add(subject, fields) {
-    for (const [name, count, hash] of fields) {
+    for (const [name, hash, start, end] of fields) {
       const field = name.startsWith(".") && name.slice(1, NAME_LENGTH_MAX).toWellFormed();
       const label = field ? `the field ${field} of ${subject}` : subject + name;
-      const key = this.counts.has(label) || this.counts.size < LABELS_MAX ? label : "further values";
-      if (!this.counts.has(key)) this.counts.set(key, []);
-      this.counts.get(key)?.push([native.hash(hash, this.place), count]);
+      if (!this.ranges.has(label)) this.ranges.set(label, []);
+      this.ranges.get(label)?.push([native.hash(hash, this.place), start, end]);
     }
   }
 }

@@ -1,8 +1,9 @@
 // The functions of the engine that only workflows use: src/workflows.rs, recorded_rows.rs and dropped_values.rs.
 
 /**
- * A path without its indexes, such as ".to.phone", the number of values that a type drops there, and a hash of their paths.
- * @typedef {[name: string, count: number, hash: number]} DroppedField
+ * Dropped values whose paths differ only in their first index, which runs from `start` to before `end`. `hash` stands for
+ * the rest of the path, and `name` spells it for people, as in ".to.phone".
+ * @typedef {[name: string, hash: number, start: number, end: number]} DroppedField
  */
 
 /**
@@ -32,7 +33,6 @@
  * @property {(record: unknown[][], type: unknown) => unknown[]} readRows
  * @property {(record: unknown[][], type: unknown) => DroppedField[]} droppedColumns
  * @property {(json: string, type: unknown) => DroppedField[] | null} droppedFields Null if `type` can't decode `json`.
- *   Null if `type` can't decode `json`.
  * @property {(before: number, text: string) => number} hash
  * @property {() => void} collect Frees cycles, such as those of a function that waits for ever.
  */

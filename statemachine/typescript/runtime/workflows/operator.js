@@ -155,8 +155,8 @@ function checkRuns({ after, limit, replays, skips_drops }) {
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    const { counts } = dropped;
-    if (counts.size > 0) drops.push({ run: run.id, workflow: run.workflow, counts: Object.fromEntries(counts) });
+    const { ranges } = dropped;
+    if (ranges.size > 0) drops.push({ run: run.id, workflow: run.workflow, ranges: Object.fromEntries(ranges) });
     if (run.status === "waiting") native.collect();
   }
   return { last: runs.at(-1)?.id ?? null, faults, changes, drops };

@@ -24,6 +24,9 @@ const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   const Both = t.object({ left: t.int, right: t.int });
   for (const pair of [Left, Both]) sql`select '{"left":1,"right":2}' pair`.one({ pair });
   sql`select json_object('left', 1, 'infinite', 9e999) pair`.one({ pair: Left });
+  sql`select '{"ann":{"diet":1},"bob":{"diet":2}}' guests`.one({ guests: t.record(t.object({ diet: t.int })) });
+  const Parcel = t.union(t.object({ kind: t.int.min(1) }), t.object({ kind: t.int }));
+  sql`select json_object('kind', value, 'label', 1) parcel from json_each('[0, 1, 0]')`.all({ parcel: Parcel });
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

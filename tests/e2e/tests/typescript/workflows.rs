@@ -262,14 +262,16 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
             ("bill: Bill", "bill: t.union(t.object({ paid: t.boolean }), Bill)"),
             ("{}, async () => {}", "{}, t.int, async () => 1"),
             ("[Left, Both]", "[Both, Left]"),
+            ("{ diet: t.int }", "{}"),
         ];
         let found = losses(&version("retyped", &retyped).await?).await?;
-        ensure!(found.len() == 6 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
+        ensure!(found.len() == 7 && found.contains(&"quiet: the result (1)".to_owned()), "{found:#?}");
         for lost in [
             "ping",
             "the field memos.memo of a row",
             "the field bill.cents of a row",
             "the field pair.right of a row",
+            "the field guests.*.diet of a row that was read (2)",
             "the field serial (rounded) of a row",
         ] {
             ensure!(found.iter().any(|loss| loss.contains(lost)), "{found:#?}");
@@ -284,6 +286,7 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
             ),
             ("unset: t.int.optional(), ", ""),
             ("empty: t.int.nullable(), ", ""),
+            ("t.int.min(1)", "t.int.min(1), label: t.int"), // This regains one of three labels.
         ];
         activate(&version("harmless", &harmless).await?).await?.exits(0)?;
         wait_for_status(&cluster, "pinged", "done").await?;
@@ -308,8 +311,8 @@ fn search_for_dropped_values_does_not_count_against_the_fuel_of_a_run() {
             const go = signal("go", t.boolean);
             const reader = workflow({}, async (cx) => {
                 sql`with recursive n(i) as (select 1 union all select i + 1 from n limit 2000)
-                    select (select json_group_object('f' || i, i) from n where i <= 20) doc from n`
-                    .all({ doc: t.object({ f1: t.int, f2: t.int }) });
+                    select (select json_group_object('f' || i, i) from n where i <= 25) doc from n`
+                    .all({ doc: t.object({ f1: t.int, f9: t.int }) });
                 await cx.waitFor(go);
             });
             const begin = request({}, (cx) => void cx.start(reader, {}, { id: "a" }));
@@ -322,10 +325,13 @@ fn search_for_dropped_values_does_not_count_against_the_fuel_of_a_run() {
             Ok(())
         })
         .await?;
-        let narrow = build(&app, "narrow", &code.replace(", f2: t.int", "")).await?;
+        let narrow = build(&app, "narrow", &code.replace(", f9: t.int", "")).await?;
         let checked = json_of(&cluster, &format!("module activate --dry-run {narrow}")).await?;
         let losses = checked["losses"].as_array().map(Vec::as_slice);
-        ensure!(matches!(losses, Some([loss]) if loss["count"] == 2000), "{checked}");
+        ensure!(
+            matches!(losses, Some([loss]) if loss["count"] == 2000 && loss.to_string().contains("doc.f9")),
+            "{checked}"
+        );
         Ok(())
     });
 }
