@@ -2,12 +2,11 @@
 
 import "./globals/index.js";
 
-import { findCounters } from "./counters.js";
 import { engine } from "./engine.js";
 import { inspect } from "./globals/inspect.js";
 import { advice } from "./globals/missing.js";
 import { harmless } from "./harmless.js";
-import { begin, declared } from "./service.js";
+import { begin } from "./service.js";
 import { sqlError } from "./sql.js";
 import { changedVariables, recordVariables } from "./variables.js";
 
@@ -27,10 +26,7 @@ Object.assign(engine, {
   begin,
   changedVariables,
   harmless,
-  recordVariables() {
-    recordVariables();
-    if (declared?.routes) findCounters();
-  },
+  recordVariables,
   sqlError,
   toPromise: Promise.resolve.bind(Promise),
   /** @type {(value: unknown) => string} */

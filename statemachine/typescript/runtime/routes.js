@@ -1,6 +1,5 @@
 // The option `routes` of `service()`: calls the author's `fetch` with a standard `Request`. src/routes.rs is the other side.
 
-import { checkCounters, readCounters } from "./counters.js";
 import { engine } from "./engine.js";
 import { Refusal, checkOptions } from "./errors.js";
 import { Declaration } from "./functions.js";
@@ -16,9 +15,6 @@ import { t } from "./types.js";
 const UPGRADE_STEP = 'See "Routes" in the changelog';
 /** The members of a method's `cx` that a handler has too. */
 const SHARED = ["user", "visitor", "id", "accounts", "findRun"];
-
-/** The result of `readCounters` at the start of the handler. @type {unknown[]} */
-let counts = [];
 
 /**
  * Checks the option `routes`, and returns its lists for the interface.
@@ -81,8 +77,6 @@ function handlerContext(methods, cx) {
     /** @type {(method: never, args?: unknown, options?: {scope?: string | number}) => Answer} */
     call(method, args = {}, options) {
       if (options) checkOptions("cx.call()", options, ["scope"]);
-      // The fault must precede the request if it can, so that nothing is changed.
-      if (names.has(method) && Object(method).kind === "request") checkCounters(counts);
       const scope = options?.scope ?? "";
       return new Answer(engine.askMethod(names.get(method) ?? "", args, typeof scope === "number" ? `${scope}` : scope));
     },
@@ -137,7 +131,6 @@ export function declareRoutes({ fetch, methods }, cx) {
   });
   /** @type {(cx: object, request: EncodedRequest) => EncodedResponse | Promise<EncodedResponse>} */
   const run = (_, request) => {
-    counts = readCounters();
     try {
       const response = fetch(/** @type {never} */ (receivedRequest(request)), routeContext);
       return response instanceof Response ? encode(response) : Promise.resolve(response).then(encode, encodeRefusal);
@@ -150,7 +143,6 @@ export function declareRoutes({ fetch, methods }, cx) {
 
 /** @type {(response: unknown) => EncodedResponse} */
 function encode(response) {
-  checkCounters(counts);
   if (response instanceof Response) return [response.status, linesOf(response.headers), contentOf(response)];
   throw new TypeError(`\`fetch\` of \`routes\` must return a Response, not ${inspect(response)}`);
 }

@@ -87,7 +87,7 @@ export function changedVariables() {
  * Returns the package of a file. Undefined for the author's files.
  * @type {(file: string) => string | undefined}
  */
-export function libraryOf(file) {
+function libraryOf(file) {
   return file.startsWith("replicator:") ? RUNTIME : /^.*node_modules\/((@[^/]+\/)?[^/]+)/.exec(file)?.[1];
 }
 

@@ -10,6 +10,7 @@ use serde::{
 use crate::{
     faults,
     js::{self, Kind, Thrown, Value, safe_integer},
+    routes,
     types::{DEPTH_MAX, Object, Path, Type, has_allowed_length},
 };
 
@@ -45,6 +46,10 @@ impl<'a> Typed<'a> {
     }
 
     fn mismatch<E: Error>(&self) -> E {
+        // The fault is logged, and a route's handler may have got a password in place of the value.
+        if routes::is_in_handler() && !self.value.is_nullish() {
+            return E::custom(format_args!("{} must be {}", self.path, self.kind));
+        }
         E::custom(format_args!("{} must be {}, but is {}", self.path, self.kind, faults::describe_value(self.value)))
     }
 

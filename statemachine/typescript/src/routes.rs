@@ -67,6 +67,11 @@ pub(crate) fn install(native: &Value) {
     );
 }
 
+/// Whether a handler's own code is running, and not a method that it has called.
+pub(crate) fn is_in_handler() -> bool {
+    HANDLER.with_borrow(Option::is_some)
+}
+
 fn with_handler<T>(run: impl FnOnce(&mut Handler) -> T) -> Result<T> {
     let result = HANDLER.with_borrow_mut(|handler| handler.as_mut().map(run));
     result.ok_or_else(|| Thrown::type_error("only a route's handler can do this, and no method"))

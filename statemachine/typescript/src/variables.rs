@@ -1,4 +1,4 @@
-//! Exposes the functions of `quickjs/variables.c` to `runtime/variables.js` and `runtime/counters.js`.
+//! Exposes the functions of `quickjs/variables.c` to `runtime/variables.js`.
 
 use crate::{
     binding::add_functions,

@@ -31,3 +31,12 @@ test("a form with a file is encoded and decoded", async () => {
     ["file", 'ü "1".bin', "application/octet-stream", "0,255"],
   ]);
 });
+
+test("no error quotes a malformed body, or an argument of the wrong type", async () => {
+  const notes = start(app);
+  await notes.fetch("/api/login", { method: "POST", body: '{"name": {"password": "hunter2"}}' });
+  const logs = (await notes.logs()).join();
+  expect([/must be a string/.test(logs), /hunter2/.test(logs)]).toEqual([true, false]);
+  const parsed = new Response('{"password": hunter2}').json();
+  expect(await parsed.catch(String)).toEqual("SyntaxError: unexpected token in JSON");
+});
