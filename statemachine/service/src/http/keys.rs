@@ -31,7 +31,7 @@ pub(super) struct RouteKey {
     /// A hash of the scope that the handler has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) scope: Option<String>,
-    /// A hash of the caller's tokens, if the request has any.
+    /// A hash of the caller's bearer token and tokens from `new_token`, or else of the cookies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tokens: Option<String>,
 }
@@ -55,26 +55,31 @@ impl RouteKey {
         let own = headers.iter().flat_map(|(_, value)| {
             value.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| value.get(at..at + TOKEN_BYTES))
         });
-        let tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
+        let mut tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
+        if tokens.is_empty() && login.is_none() {
+            tokens.extend(wire::find_header(headers, "cookie"));
+        }
         Some(Self { key, scope: None, tokens: (!tokens.is_empty()).then(|| hash_tokens(tokens)) })
     }
 
     /// Tells who has used the key, as far as that is known without the handler's scope.
     pub(super) fn used_by(&self, stored: &StoredAnswers, cx: &Context<'_>, login: Option<&User>) -> UsedBy {
-        let is_used =
-            |user, scope| stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, cx.entry.time_us);
+        let is_used = |login, user, scope| {
+            stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, cx.entry.time_us)
+        };
+        let owner = self.owning_login(login, cx.user.as_ref());
         match self.tokens.as_deref() {
-            Some(tokens) if is_used(None, tokens) => UsedBy::Caller,
-            _ if !is_used(cx.user.as_ref(), NO_SCOPE) => UsedBy::Nobody,
-            _ if login.is_some() => UsedBy::Caller,
+            Some(tokens) if is_used(login, None, tokens) => UsedBy::Caller,
+            _ if !is_used(owner, cx.user.as_ref(), NO_SCOPE) => UsedBy::Nobody,
+            _ if owner.is_some() => UsedBy::Caller,
             _ => UsedBy::Anybody,
         }
     }
 
     /// Returns the login whose namespace has the key. A service's own token may look like a login secret, and its
-    /// renewal must not give a scope new keys.
+    /// renewal must not give its owner new keys.
     fn owning_login<'a>(&self, login: Option<&'a User>, user: Option<&User>) -> Option<&'a User> {
-        login.filter(|_| self.scope.is_none() || user.is_some())
+        login.filter(|_| user.is_some() || (self.scope.is_none() && self.tokens.is_none()))
     }
 
     /// Describes the key's namespace to the node.
@@ -89,11 +94,12 @@ impl RouteKey {
     /// # Errors
     /// If the key can't be used for `call`.
     pub(super) fn replay(&self, cx: &mut Context<'_>, login: Option<&User>, call: &[u8]) -> Result<bool, String> {
+        let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
+        let whose = if owner.is_none() && self.scope.is_none() { ", perhaps for another caller" } else { "" };
         let explain = |error| match error {
-            KeyError::Reused(_) => format!("{KEY_SPENT}: {error}"),
+            KeyError::Reused(_) => format!("{KEY_SPENT}{whose}: {error}"),
             _ => error.to_string(),
         };
-        let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
         if cx.replay(&self.key, owner, Some(scope), call).map_err(explain)? {
             cx.answer.push(REPLAYED);
             return Ok(true);

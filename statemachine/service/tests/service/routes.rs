@@ -75,10 +75,11 @@ impl Door {
             "/check-and-count" if !cx.check_password(&text, &cx.hash().await).await => drop(cx.knock(vec![]).await),
             "/check-and-count" => {}
             "/count-and-check" => drop((cx.knock(vec![]).await, cx.check_password(&text, &cx.hash().await).await)),
-            "/code" | "/scoped-code" if text == "4711" => return Ok("a signed token".into()),
-            "/code" => drop(cx.knock(vec![]).await),
-            "/scoped-code" if text == "1234" => cx.add_token(String::new()).await,
-            "/scoped-code" => drop(cx.scope("ann").knock(vec![]).await),
+            "/code" if text == "right" || request.header("code") == Some("right") => match request.header("then") {
+                Some(scope) => cx.scope(scope).add_token(String::new()).await,
+                None => return Ok("a signed token".into()),
+            },
+            "/code" => drop(cx.scope(key).knock(vec![]).await),
             "/last" if cx.has_token(String::new()).await => return Ok(Response::default().with_status(402)),
             "/last" => cx.scope(key).add_token(String::new()).await,
             "/hasty" => drop(pin!(knock()).poll(&mut task::Context::from_waker(task::Waker::noop()))),
@@ -154,38 +155,45 @@ fn repeated_key_gets_no_guess_past_a_counter() {
 }
 
 #[test]
-fn key_that_is_repeated_with_other_guesses_tells_nothing_about_them() {
-    for (path, right) in [("/code", "4711"), ("/scoped-code", "4711"), ("/scoped-code", "1234")] {
+fn key_that_is_repeated_with_ten_other_guesses_tells_nothing_more() {
+    for (is_in_body, scope, then) in [true, false].into_iter().flat_map(|is_in_body| {
+        ["", "ann"].into_iter().flat_map(move |scope| [None, Some(""), Some("7")].map(|then| (is_in_body, scope, then)))
+    }) {
         let mut door = Harness::<Door>::new();
         let mut guess = |guess: &str| {
-            // With a scope, a made-up login secret gives no new keys.
-            let visitor = (path != "/code").then(|| User::from(&*format!("login:{guess}")));
-            let response = door.fetch(visitor.as_ref(), &post(path, guess).with_header("idempotency-key", "1"));
+            let request = if is_in_body { post("/code", guess) } else { post("/code", "").with_header("code", guess) };
+            let request = then.into_iter().fold(request, |request, then| request.with_header("then", then));
+            // A made-up token gives no new keys.
+            let request = request.with_header("authorization", &format!("Bearer {guess}")).with_header("key", scope);
+            let visitor = User::from(&*format!("login:{guess}"));
+            let response = door.fetch(&visitor, &request.with_header("idempotency-key", "1"));
             (text(&response).0, text(&response).1.to_owned())
         };
-        let [first, second, third, retry] = ["0001", "0002", right, "0001"].map(&mut guess);
-        assert_eq!([first.0, second.0, retry.0], [200, 422, 200], "{path}");
-        assert_eq!(third, second, "{path} {right}");
+        let statuses = Vec::from_iter((0..=10).map(|code| guess(&code.to_string()).0));
+        assert_eq!(statuses, [vec![200], vec![if is_in_body { 422 } else { 200 }; 10]].concat());
+        let [wrong, right, retry] = ["11", "right", "0"].map(guess);
+        assert_eq!((wrong.0, &right, retry.0), (422, &wrong, 200), "{is_in_body} {scope} {then:?}");
         assert_eq!((door.state().knocks, door.state().tokens.len()), (1, 0));
     }
 }
 
 #[test]
-fn misused_key_still_serves_other_users_and_scopes() {
+fn exhausted_key_still_serves_other_users() {
     let mut door = Harness::<Door>::new();
-    let keyed = |path, body| post(path, body).with_header("idempotency-key", "1");
-    assert_eq!(["1", "2"].map(|guess| door.fetch(None, &keyed("/code", guess)).status), [Some(200), Some(422)]);
-    assert_eq!(door.fetch(None, &keyed("/", "").with_header("key", "bob")).status, Some(418));
+    let keyed = |path, body: u32| post(path, body.to_string()).with_header("idempotency-key", "1");
+    (0..20).for_each(|guess| drop(door.fetch(None, &keyed("/code", guess))));
     let cy = User::from("certificate:cy");
-    assert_eq!(["/logout", "/"].map(|path| door.fetch(&cy, &keyed(path, "")).status), [Some(401), Some(418)]);
+    assert_eq!(["/logout", "/"].map(|path| door.fetch(&cy, &keyed(path, 0)).status), [Some(401), Some(418)]);
 }
 
 #[test]
 fn retry_for_the_last_item_learns_that_it_has_got_it() {
     let own = format!("theme=dark; session=rsmtoken{}", "a".repeat(35));
-    for (header, ann, bob) in
-        [("authorization", "Bearer ann", "Bearer bob"), ("cookie", &own, &own.replace("aa", "b1"))]
-    {
+    for (header, ann, bob) in [
+        ("authorization", "Bearer ann", "Bearer bob"),
+        ("cookie", &own, &own.replace("aa", "b1")),
+        ("cookie", "jwt=ann", "jwt=bob"),
+    ] {
         let mut door = Harness::<Door>::new();
         let mut buy = |scope, token| {
             let request = post("/last", "").with_header("idempotency-key", "1").with_header("key", scope);

@@ -139,12 +139,10 @@ impl Exchange {
     /// If the module has rejected the run, or breaks a rule.
     pub fn receive(&mut self, result: &[u8]) -> Result<Step, Rejection> {
         match decode_response(result) {
-            Some((Outcome::Ok(head), _))
-                if self.progress == Progress::Pending && self.is_key_misused(&head.key_user) =>
-            {
-                reject_reused_key()
-            }
             Some((Outcome::Ok(mut head), body)) => {
+                if self.progress == Progress::Pending {
+                    self.check_key(&KeyOwner { user: std::mem::take(&mut head.key_user), ..KeyOwner::default() })?;
+                }
                 head.check().or_else(|why| reject(500, why))?;
                 head.headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
                 // Without a body, only the handler knows the length that a GET would have.
@@ -160,13 +158,8 @@ impl Exchange {
             Some((Outcome::Call { journal_bytes, key_owner }, mut journal))
                 if self.progress == Progress::Pending && journal_bytes <= journal.len() =>
             {
-                // With a scope, the key may be new to its owner, although somebody else has misused it.
-                let owner = key_owner.unwrap_or_default();
-                let is_retry = || self.keyed.as_ref().is_some_and(|keyed| keyed.is_first(&owner));
-                if owner.scope.is_empty() && self.is_key_misused(&owner.user) && !is_retry() {
-                    return reject_reused_key();
-                }
-                self.key_owner = owner;
+                self.key_owner = key_owner.unwrap_or_default();
+                self.check_key(&self.key_owner)?;
                 let request = journal.split_off(journal_bytes);
                 self.journal = journal;
                 Ok(Step::Execute(request))
@@ -176,8 +169,13 @@ impl Exchange {
         }
     }
 
-    fn is_key_misused(&self, user: &str) -> bool {
-        self.keyed.as_ref().is_some_and(|keyed| keyed.is_misused(user, self.head.time_us))
+    /// Rejects a key that was repeated too often. The text is the same on each path of the handler, so that it tells
+    /// nothing about a guess.
+    fn check_key(&self, owner: &KeyOwner) -> Result<(), Rejection> {
+        match self.keyed.as_ref().is_some_and(|keyed| keyed.is_exhausted(owner, self.head.time_us)) {
+            true => reject(422, "this idempotency key was used for too many other requests".to_owned()),
+            false => Ok(()),
+        }
     }
 
     /// Stores the result of a [`Step::Hash`].
@@ -191,12 +189,12 @@ impl Exchange {
     /// If the module has rejected the request, which has then changed nothing.
     pub fn add_reply(&mut self, reply: &[u8]) -> Result<(), Rejection> {
         if let Some(keyed) = &self.keyed {
-            let is_ok = reply.starts_with(br#"{"ok":"#);
-            let is_spent = || text_in(reply, "invalid").is_some_and(|why| why.starts_with(KEY_SPENT));
-            if is_ok && !reply.ends_with(&[REPLAYED]) {
-                keyed.record_execution(&self.key_owner);
-            } else if (is_ok || is_spent()) && !keyed.record_repetition(&self.key_owner, self.head.time_us) {
-                return reject_reused_key();
+            let (is_ok, is_replayed) = (reply.starts_with(br#"{"ok":"#), reply.ends_with(&[REPLAYED]));
+            if is_replayed || (!is_ok && text_in(reply, "invalid").is_some_and(|why| why.starts_with(KEY_SPENT))) {
+                keyed.count_repetition(&self.key_owner, self.head.time_us);
+            }
+            if is_ok && !keyed.record_result(&self.key_owner, is_replayed) {
+                return reject(422, format!("this idempotency key {KEY_REUSED}"));
             }
         }
         self.progress = match reply {
@@ -231,11 +229,6 @@ impl Exchange {
 
 fn reject<T>(status: u16, why: String) -> Result<T, Rejection> {
     Err(Rejection { status, why })
-}
-
-/// The text is the same on each path of the handler, so that it tells nothing about a guess.
-fn reject_reused_key<T>() -> Result<T, Rejection> {
-    reject(422, format!("this idempotency key {KEY_REUSED}"))
 }
 
 /// Whether a module without routes of this kind has replied, because of a swap since the request arrived.

@@ -1,9 +1,12 @@
-//! Detects that a caller repeats an idempotency key with other HTTP requests.
+//! Limits how often a caller can repeat an idempotency key with other HTTP requests.
 //!
 //! A module binds a key only to the arguments of the handler's request, because a logged hash of the HTTP request would
 //! let the log's readers guess its secrets. But different HTTP requests may make equal calls. If each wrong guess of a code
-//! calls `countFailure`, then guesses under one key are counted once. So each host remembers a fingerprint of the first
-//! HTTP request under each key, in its memory. That leaves a caller at most two uncounted guesses for each key and host.
+//! calls `countFailure`, then guesses under one key are counted once.
+//!
+//! So each host remembers, in its memory, a fingerprint of the HTTP request that has used a key. After [`VARIANTS_MAX`]
+//! repetitions that differ from it, the host rejects the key whatever the handler does, so a right guess shows no more.
+//! Requests that are in flight by then aren't rejected.
 
 use std::{
     collections::HashMap,
@@ -13,12 +16,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestHead, bearer_token, find_header, header_parameter};
+use super::{RequestHead, find_header, header_parameter};
 
 /// The number of the newest keys that a host remembers at least. It holds at most twice as many.
 const KEYS_MIN: usize = 100_000;
-/// How long a key counts as misused: one day, for which a module stores it.
-const MISUSE_US: i64 = 24 * 3_600 * 1_000_000;
+/// How many repetitions of a key may differ from its first request. Honest retries differ in headers such as
+/// `traceparent`, or in a renewed token.
+const VARIANTS_MAX: u32 = 10;
+/// How long the repetitions of a key are counted: one day, for which a module stores the key.
+const COUNTED_US: i64 = 24 * 3_600 * 1_000_000;
 
 /// The owner of an idempotency key, as the module has determined it.
 #[derive(Debug, Clone, Default, Hash, Serialize, Deserialize)]
@@ -26,7 +32,7 @@ const MISUSE_US: i64 = 24 * 3_600 * 1_000_000;
 pub struct KeyOwner {
     /// The handler's `cx.user`. Empty for a caller whom the service hasn't admitted.
     pub user: String,
-    /// The hash of the login secret that owns the key, if there is neither a user nor a scope.
+    /// The visitor who owns the key, or empty.
     pub login: String,
     /// A hash of the name that the handler has given to the owner, or empty.
     pub scope: String,
@@ -42,19 +48,25 @@ pub struct UsedKeys {
 
 #[derive(Default)]
 struct Tables {
-    /// The fingerprint of the first HTTP request, by the hash of a key and its owner.
-    fingerprints: Recent<u64>,
-    /// The time of the last misuse, by the hash of a key and its [`KeyOwner::user`].
-    misuses: Recent<i64>,
+    /// The first HTTP request, by the hash of a key and its [`KeyOwner`].
+    firsts: Recent<Fingerprint>,
+    /// The number of differing repetitions and the time of the first, by the hash of a key and its [`KeyOwner::user`].
+    /// A right guess may call its request with another scope, so the scope is no part of this hash.
+    variants: Recent<(u32, i64)>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Fingerprint {
+    /// A hash of the verb, the path, the query and the body.
+    content: u64,
+    headers: u64,
 }
 
 impl UsedKeys {
     /// Begins to watch an HTTP request with the idempotency `key`.
     pub(super) fn watch(&self, key: &str, head: &RequestHead, body: &[u8]) -> KeyedRequest {
         let mut hasher = self.hasher.build_hasher();
-        // A retry may have a renewed token, and new values in headers that clients and proxies add.
-        let login = find_header(&head.headers, "authorization").filter(|value| bearer_token(value).is_none());
-        (&head.verb, &head.path, &head.query, login).hash(&mut hasher);
+        (&head.verb, &head.path, &head.query).hash(&mut hasher);
         // A client draws a new boundary each time that it encodes a form.
         let media_type = find_header(&head.headers, "content-type").filter(|it| it.starts_with("multipart/"));
         match media_type.and_then(|media_type| header_parameter(media_type, "boundary")) {
@@ -66,7 +78,8 @@ impl UsedKeys {
             }
             None => body.hash(&mut hasher),
         }
-        KeyedRequest { keys: self.clone(), key: key.to_owned(), fingerprint: hasher.finish() }
+        let fingerprint = Fingerprint { content: hasher.finish(), headers: self.hasher.hash_one(&head.headers) };
+        KeyedRequest { keys: self.clone(), key: key.to_owned(), fingerprint }
     }
 }
 
@@ -74,35 +87,39 @@ impl UsedKeys {
 pub(super) struct KeyedRequest {
     keys: UsedKeys,
     key: String,
-    fingerprint: u64,
+    fingerprint: Fingerprint,
 }
 
 impl KeyedRequest {
-    /// Records that the module has executed this request, and found its key unused.
-    pub(super) fn record_execution(&self, owner: &KeyOwner) {
-        self.lock().fingerprints.insert(self.id(owner), self.fingerprint);
+    /// Records that the module has given a result to this request, unless this host knows an earlier request under the key.
+    /// `is_replayed` is true for a stored result. Returns false if that result belongs to a request with other content.
+    pub(super) fn record_result(&self, owner: &KeyOwner, is_replayed: bool) -> bool {
+        let firsts = &mut self.lock().firsts;
+        let first = firsts.get(self.id(owner)).filter(|_| is_replayed).unwrap_or(self.fingerprint);
+        firsts.insert(self.id(owner), first);
+        first.content == self.fingerprint.content
     }
 
-    /// Records that the module has found the key used. Returns false if this host has seen another HTTP request under it.
-    pub(super) fn record_repetition(&self, owner: &KeyOwner, now_us: i64) -> bool {
-        let mut tables = self.lock();
-        let first = tables.fingerprints.get(self.id(owner)).unwrap_or(self.fingerprint);
-        tables.fingerprints.insert(self.id(owner), first);
-        if first != self.fingerprint {
-            tables.misuses.insert(self.id(&owner.user), now_us);
+    /// Records that the module has found the key used.
+    pub(super) fn count_repetition(&self, owner: &KeyOwner, now_us: i64) {
+        if !self.is_first(owner) {
+            let variants = &mut self.lock().variants;
+            let counted = variants.get(self.id(&owner.user)).filter(|(_, since_us)| now_us - since_us <= COUNTED_US);
+            let (count, since_us) = counted.unwrap_or((0, now_us));
+            variants.insert(self.id(&owner.user), (count + 1, since_us));
         }
-        first == self.fingerprint
     }
 
-    /// Whether `user` has misused the key. A right guess may take a path of the handler on which the module doesn't look
-    /// the key up, so the host must then reject such paths too.
-    pub(super) fn is_misused(&self, user: &str, now_us: i64) -> bool {
-        self.lock().misuses.get(self.id(user)).is_some_and(|since_us| now_us - since_us <= MISUSE_US)
+    /// Whether the key was repeated with too many other requests for this one to be served.
+    pub(super) fn is_exhausted(&self, owner: &KeyOwner, now_us: i64) -> bool {
+        let counted = self.lock().variants.get(self.id(&owner.user));
+        counted.is_some_and(|(count, since_us)| count >= VARIANTS_MAX && now_us - since_us <= COUNTED_US)
+            && !self.is_first(owner)
     }
 
-    /// Whether this is the first HTTP request that `owner` has sent under the key, or a retry of it.
-    pub(super) fn is_first(&self, owner: &KeyOwner) -> bool {
-        self.lock().fingerprints.get(self.id(owner)) == Some(self.fingerprint)
+    /// Whether this HTTP request equals the first that `owner` has sent under the key.
+    fn is_first(&self, owner: &KeyOwner) -> bool {
+        self.lock().firsts.get(self.id(owner)) == Some(self.fingerprint)
     }
 
     fn id(&self, owner: impl Hash) -> u64 {
