@@ -23,32 +23,36 @@ pub(crate) fn install(native: &Value) {
 
 /// The values that one read drops.
 ///
-/// A run may have read thousands of rows with the same unread fields. So values whose paths differ only in their first
-/// index form a [`Group`], which is found by the hash of the remaining path.
+/// A run may have read thousands of rows with the same unread fields. So values whose paths differ only in a leading
+/// index, such as the row's, form a [`Group`]. It is found by the hash of the remaining path.
 #[derive(Default)]
 pub(crate) struct DroppedFields(BTreeMap<u32, Group>);
 
 struct Group {
     /// The path for people, such as `.to.phone`.
     name: String,
-    /// The first indexes of the paths, in ascending order. A path without an index has 0.
+    /// The hashes of all prefixes of the path, from the empty one to the whole path.
+    hashes: Vec<u32>,
+    /// The leading indexes of the paths, in ascending order. A path without one has 0.
     ranges: Vec<Range<usize>>,
 }
 
 impl DroppedFields {
     /// Adds the value at `path` within the value at `parent`, which is read as `kind`.
     pub(crate) fn add(&mut self, parent: &[PathStep<'_>], path: &[PathStep<'_>], kind: Option<&Type>) {
-        let (mut id, mut first_index) = (0, None);
-        for step in parent.iter().chain(path) {
-            match *step {
-                PathStep::Index(index) if first_index.is_none() => first_index = Some(index),
-                PathStep::Index(index) => id = hash(id, &(index as u32).to_le_bytes()),
-                PathStep::Field(name) => id = hash(id, name.as_bytes()),
-                PathStep::Rounded => id = hash(id, b"\0"),
-            }
-        }
-        let new_group = || Group { name: name_of(parent, None) + &name_of(path, kind), ranges: Vec::new() };
-        let (ranges, index) = (&mut self.0.entry(id).or_insert_with(new_group).ranges, first_index.unwrap_or(0));
+        let mut steps = parent.iter().chain(path).peekable();
+        let leading = steps.next_if_map(|step| if let PathStep::Index(index) = step { Ok(*index) } else { Err(step) });
+        let add_step = |before, step: &PathStep<'_>| match *step {
+            PathStep::Index(index) => hash(before, &(index as u32).to_le_bytes()),
+            PathStep::Field(name) => hash(before, name.as_bytes()),
+            PathStep::Rounded => hash(before, b"\0"),
+        };
+        let group = self.0.entry(steps.clone().fold(0, add_step)).or_insert_with(|| {
+            let mut hashes = vec![0];
+            steps.for_each(|step| hashes.push(add_step(hashes[hashes.len() - 1], step)));
+            Group { name: name_of(parent, None) + &name_of(path, kind), hashes, ranges: Vec::new() }
+        });
+        let (ranges, index) = (&mut group.ranges, leading.unwrap_or(0));
         match ranges.last_mut() {
             Some(last) if last.end == index => last.end += 1,
             _ => ranges.push(index..index + 1),
@@ -74,15 +78,14 @@ impl DroppedFields {
         Ok(())
     }
 
-    /// Returns a list of `[name, hash, start, end]`, with an item for each range.
+    /// Returns a list of `[name, hashes, ranges]`, in which a range is `[start, end]`.
     pub(crate) fn into_value(self) -> Value {
-        let items = self.0.iter().flat_map(|(id, Group { name, ranges })| {
-            let number = |number: usize| Value::from(number as f64);
-            ranges.iter().map(move |range| {
-                vec![name.as_str().into(), f64::from(*id).into(), number(range.start), number(range.end)]
-            })
-        });
-        Value::array(items.map(Value::array).collect())
+        let pair = |range: Range<usize>| Value::array(vec![(range.start as f64).into(), (range.end as f64).into()]);
+        let group = |Group { name, hashes, ranges }| {
+            let hashes = Value::array(hashes.into_iter().map(|hash| f64::from(hash).into()).collect());
+            Value::array(vec![name.as_str().into(), hashes, Value::array(ranges.into_iter().map(pair).collect())])
+        };
+        Value::array(self.0.into_values().map(group).collect())
     }
 }
 

@@ -49,9 +49,29 @@ pub struct StrandedRuns {
 struct DroppedValues {
     run: String,
     workflow: String,
-    /// For each label, such as `the field phone of the arguments`: an id, and the start and the end of a range of
-    /// indexes. An id and an index together name one value in all versions.
-    ranges: BTreeMap<String, Vec<(u32, u32, u32)>>,
+    fields: Vec<DroppedField>,
+}
+
+/// A field that one read of a run drops, in one or more rows.
+#[derive(Debug, Deserialize)]
+struct DroppedField {
+    /// A text such as `the field to.phone of the arguments`.
+    label: String,
+    /// An id for each prefix of the field's path, and last for the field itself. They are the same in all versions.
+    ids: Vec<u32>,
+    /// The start and the end of each range of rows.
+    ranges: Vec<(u32, u32)>,
+}
+
+impl DroppedField {
+    fn rows(&self) -> impl Iterator<Item = u32> {
+        self.ranges.iter().flat_map(|&(start, end)| start..end)
+    }
+
+    /// Returns the field's own id with each row.
+    fn values(&self) -> impl Iterator<Item = (u32, u32)> {
+        self.ids.last().into_iter().flat_map(|id| self.rows().map(|row| (*id, row)))
+    }
 }
 
 /// The workflow runs whose journaled call has different values than the new module produces on replay.
@@ -151,16 +171,16 @@ impl StrandedRuns {
     /// the swap: the operator has accepted their loss, or the run has never read them.
     fn losses_since(&self, before: &Self) -> Vec<Loss> {
         let mut sums = BTreeMap::<String, u64>::new();
-        let values = |ranges: &[(u32, u32, u32)]| -> Vec<_> {
-            ranges.iter().flat_map(|&(id, start, end)| (start..end).map(move |index| (id, index))).collect()
-        };
         let unsearched = &self.unsearched | &before.unsearched;
-        for DroppedValues { run, workflow, ranges } in self.drops.values().filter(|it| !unsearched.contains(&it.run)) {
-            let old = before.drops.get(run).into_iter().flat_map(|old| old.ranges.values());
-            let mut known = BTreeSet::from_iter(old.flat_map(|ranges| values(ranges)));
-            for (label, ranges) in ranges {
-                let count = values(ranges).into_iter().filter(|value| known.insert(*value)).count() as u64;
-                let what = format!("{workflow}: {label}");
+        for DroppedValues { run, workflow, fields } in self.drops.values().filter(|it| !unsearched.contains(&it.run)) {
+            let old = before.drops.get(run).into_iter().flat_map(|old| &old.fields);
+            let mut known = BTreeSet::from_iter(old.flat_map(DroppedField::values));
+            for field in fields {
+                // A version that has dropped an object has also dropped its fields.
+                let count =
+                    field.rows().filter(|row| !field.ids.iter().any(|id| known.contains(&(*id, *row)))).count() as u64;
+                known.extend(field.values());
+                let what = format!("{workflow}: {}", field.label);
                 let is_named = sums.len() < LABELS_MAX || sums.contains_key(&what);
                 if count > 0 {
                     *sums.entry(if is_named { what } else { format!("{workflow}: further values") }).or_default() +=

@@ -11,15 +11,15 @@ import { native } from "./native.js";
 const NAME_LENGTH_MAX = 100;
 
 /** A stored value that is dropped as a whole. @type {DroppedField[]} */
-const WHOLE = [["", 0, 0, 1]];
+const WHOLE = [["", [0], [[0, 1]]]];
 
 export class DroppedValues {
   /**
-   * The dropped values by a label, such as "the field phone of the arguments". An id is a hash of `place` and of a path
-   * without its first index. With that index, it names a value in all versions, so the host can tell which losses are new.
-   * @type {Map<string, [id: number, start: number, end: number][]>}
+   * The dropped values. A label is a text such as "the field phone of the arguments". `ids` are the `hashes` of a
+   * `DroppedField` mixed with `place`. They are the same in all versions, so the host can tell which losses are new.
+   * @type {{label: string, ids: number[], ranges: DroppedField[2]}[]}
    */
-  ranges = new Map();
+  fields = [];
   /** Where the value that is being read is stored: "2" for a step's event, "2.1" for its first call, or "message 0". */
   place = "";
 
@@ -47,11 +47,10 @@ export class DroppedValues {
 
   /** @type {(subject: string, fields: DroppedField[]) => void} */
   #add(subject, fields) {
-    for (const [name, hash, start, end] of fields) {
+    for (const [name, hashes, ranges] of fields) {
       const field = name.startsWith(".") && name.slice(1, NAME_LENGTH_MAX).toWellFormed();
       const label = field ? `the field ${field} of ${subject}` : subject + name;
-      if (!this.ranges.has(label)) this.ranges.set(label, []);
-      this.ranges.get(label)?.push([native.hash(hash, this.place), start, end]);
+      this.fields.push({ label, ids: hashes.map((hash) => native.hash(hash, this.place)), ranges });
     }
   }
 }

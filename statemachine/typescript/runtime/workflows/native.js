@@ -1,9 +1,9 @@
 // The functions of the engine that only workflows use: src/workflows.rs, recorded_rows.rs and dropped_values.rs.
 
 /**
- * Dropped values whose paths differ only in their first index, which runs from `start` to before `end`. `hash` stands for
- * the rest of the path, and `name` spells it for people, as in ".to.phone".
- * @typedef {[name: string, hash: number, start: number, end: number]} DroppedField
+ * Dropped values whose paths differ only in a leading index, such as `[0].to.phone` and `[1].to.phone`. `name` is then
+ * ".to.phone", `hashes` stand for "", ".to" and ".to.phone", and `ranges` is `[[0, 2]]`.
+ * @typedef {[name: string, hashes: number[], ranges: [start: number, end: number][]]} DroppedField
  */
 
 /**

@@ -155,8 +155,7 @@ function checkRuns({ after, limit, replays, skips_drops }) {
     } catch (error) {
       faults.push(cut(Object(error).message, 1_000));
     }
-    const { ranges } = dropped;
-    if (ranges.size > 0) drops.push({ run: run.id, workflow: run.workflow, ranges: Object.fromEntries(ranges) });
+    if (dropped.fields.length > 0) drops.push({ run: run.id, workflow: run.workflow, fields: dropped.fields });
     if (run.status === "waiting") native.collect();
   }
   return { last: runs.at(-1)?.id ?? null, faults, changes, drops };

@@ -27,6 +27,7 @@ const reader = workflow({ to: t.list(Contact) }, async (cx) => {
   sql`select '{"ann":{"diet":1},"bob":{"diet":2}}' guests`.one({ guests: t.record(t.object({ diet: t.int })) });
   const Parcel = t.union(t.object({ kind: t.int.min(1) }), t.object({ kind: t.int }));
   sql`select json_object('kind', value, 'label', 1) parcel from json_each('[0, 1, 0]')`.all({ parcel: Parcel });
+  sql`select '{"id":1,"address":{"city":"Ulm","zip":89073}}' sender`.one({ sender: t.object({ id: t.int }) });
   await cx.waitFor(now);
   await cx.run(lookUp, {});
   cx.findRun(lookUp, "done");

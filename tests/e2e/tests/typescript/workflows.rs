@@ -286,6 +286,7 @@ fn swap_asks_about_exactly_the_stored_values_of_runs_that_it_drops() {
             ),
             ("unset: t.int.optional(), ", ""),
             ("empty: t.int.nullable(), ", ""),
+            ("{ id: t.int }", "{ id: t.int, address: t.object({ city: t.string }) }"),
             ("t.int.min(1)", "t.int.min(1), label: t.int"), // This regains one of three labels.
         ];
         activate(&version("harmless", &harmless).await?).await?.exits(0)?;
