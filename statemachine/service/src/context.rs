@@ -239,17 +239,18 @@ impl<'a> Context<'a> {
         Ok(self.keyed.is_none())
     }
 
-    /// Marks the call's new `key` as used for `login` and `scope` too.
+    /// Marks the call's new `key` as used for `login` and `scope` too. Returns false if it is marked there already.
     ///
     /// # Errors
-    /// If it is used there already.
-    pub(crate) fn mark_key(&mut self, key: &str, login: Option<&User>, scope: &str) -> Result<(), KeyError> {
-        let (Some(framework), Some(keyed)) = (&self.framework, &mut self.keyed) else { return Ok(()) };
-        if framework.once.is_used(key, Sender { login, user: None, scope: Some(scope) }, self.entry.time_us) {
-            return Err(KeyError::Reused(key.to_owned()));
+    /// If a response is stored there, as a module of 0.8 has done.
+    pub(crate) fn mark_key(&mut self, key: &str, login: Option<&User>, scope: &str) -> Result<bool, KeyError> {
+        let (Some(framework), Some(keyed)) = (&self.framework, &mut self.keyed) else { return Ok(true) };
+        match framework.once.begin(key, Sender { login, user: None, scope: Some(scope) }, b"", self.entry.time_us) {
+            Ok(Ok(_)) | Err(KeyError::Spent) => return Ok(false),
+            Ok(Err(marker)) => keyed.add_marker(marker),
+            Err(error) => return Err(error),
         }
-        keyed.mark_for(key, login, scope);
-        Ok(())
+        Ok(true)
     }
 
     /// Whether nobody can predict the call's random numbers. False in queries, except in routes: watchers share

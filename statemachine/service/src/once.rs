@@ -137,7 +137,7 @@ pub(crate) struct Keyed {
     of_account: Option<AccountKey>,
     request: [u8; 16],
     /// The key in a second namespace, in which it is only marked as used.
-    marker: Option<OwnedKey>,
+    marker: Option<Box<Keyed>>,
 }
 
 #[derive(Debug)]
@@ -155,9 +155,9 @@ impl Keyed {
         self
     }
 
-    /// Lets [`StoredAnswers::end`] mark the key as used for `login` and `scope` too.
-    pub(crate) fn mark_for(&mut self, key: &str, login: Option<&User>, scope: &str) {
-        self.marker = Some(OwnedKey::new(login, Some(scope), key));
+    /// Lets [`StoredAnswers::end`] store `marker` too, with an empty response.
+    pub(crate) fn add_marker(&mut self, marker: Self) {
+        self.marker = Some(Box::new(marker));
     }
 
     fn key(&self) -> &OwnedKey {
@@ -238,23 +238,18 @@ impl StoredAnswers {
 
     /// Stores the response of a request with a new key, and evicts expired responses, which may contain data that the
     /// service has since deleted. `seed` is the random seed of the request's log entry.
-    pub(crate) fn end(&mut self, keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
-        if let Some(Keyed { marker: Some(marker), request, .. }) = &keyed {
-            self.store(Some((marker, *request)), b"", now_us, seed);
+    pub(crate) fn end(&mut self, mut keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
+        if let Some(marker) = keyed.as_mut().and_then(|keyed| keyed.marker.take()) {
+            self.end(Some(*marker), b"", now_us, seed);
         }
-        self.store(keyed.as_ref().map(|keyed| (keyed.key(), keyed.request)), answer, now_us, seed);
-    }
-
-    /// Stores `answer` under a key, with the hash of its request. Without a key, only evicts expired responses.
-    fn store(&mut self, keyed: Option<(&OwnedKey, [u8; 16])>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
-        let record = keyed.map(|(key, request)| Record {
+        let record = keyed.as_ref().map(|keyed| Record {
             since_us: now_us,
-            key: (&key.bytes).into(),
-            request,
+            key: (&keyed.key().bytes).into(),
+            request: keyed.request,
             answer: answer.into(),
             has_owner: true,
         });
-        let is_vouched = keyed.is_some_and(|(key, _)| key.is_vouched);
+        let is_vouched = keyed.as_ref().is_some_and(|keyed| keyed.key().is_vouched);
         if is_vouched || self.vouched.is_some() {
             self.vouched.get_or_insert_default().update(record.as_ref().filter(|_| is_vouched), now_us, seed);
         }

@@ -108,7 +108,7 @@ function unquoteJsonErrors() {
     try {
       return parse(text, reviver);
     } catch (error) {
-      if (error instanceof SyntaxError) error.message = error.message.replace(/:? '[^]*/, " in JSON");
+      if (error instanceof SyntaxError) error.message = error.message.replace(/^(unexpected token)[^]*/i, "$1 in JSON");
       throw error;
     }
   };

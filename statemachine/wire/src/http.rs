@@ -170,7 +170,13 @@ pub enum Outcome {
     /// A webhook's call has changed nothing.
     Error(ResponseHead),
     /// A route's handler waits for a hash.
-    Hash(Password),
+    Hash {
+        #[serde(flatten)]
+        asked: Password,
+        /// As in [`ResponseHead`].
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        key_user: String,
+    },
     /// A route's handler waits for a request. Its journal, and then that request, follow in place of a body.
     Call {
         journal_bytes: usize,
@@ -236,7 +242,7 @@ pub fn read_response(response: &[u8]) -> Option<Value> {
     serde_json::from_slice(response).ok().or_else(|| match decode_response(response)? {
         (Outcome::Ok(head), body) => Some(json!({ "ok": with_body(json!(head), &body) })),
         (Outcome::Error(head), body) => Some(json!({ "error": with_body(json!(head), &body) })),
-        (Outcome::Hash(_) | Outcome::Call { .. }, _) => None,
+        (Outcome::Hash { .. } | Outcome::Call { .. }, _) => None,
     })
 }
 

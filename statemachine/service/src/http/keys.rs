@@ -31,7 +31,7 @@ pub(super) struct RouteKey {
     /// A hash of the scope that the handler has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) scope: Option<String>,
-    /// A hash of the caller's bearer token and tokens from `new_token`, or else of the cookies.
+    /// A hash of the caller's bearer token and tokens from `new_token`, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tokens: Option<String>,
 }
@@ -55,10 +55,7 @@ impl RouteKey {
         let own = headers.iter().flat_map(|(_, value)| {
             value.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| value.get(at..at + TOKEN_BYTES))
         });
-        let mut tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
-        if tokens.is_empty() && login.is_none() {
-            tokens.extend(wire::find_header(headers, "cookie"));
-        }
+        let tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
         Some(Self { key, scope: None, tokens: (!tokens.is_empty()).then(|| hash_tokens(tokens)) })
     }
 
@@ -104,8 +101,12 @@ impl RouteKey {
             cx.answer.push(REPLAYED);
             return Ok(true);
         }
-        self.tokens.as_ref().map_or(Ok(()), |tokens| cx.mark_key(&self.key, login, tokens)).map_err(explain)?;
-        Ok(false)
+        // One token may act for several scopes, whose keys are separate.
+        let marked = self.tokens.as_ref().map_or(Ok(true), |tokens| cx.mark_key(&self.key, login, tokens));
+        match marked.map_err(explain)? || self.scope.is_some() {
+            true => Ok(false),
+            false => Err(explain(KeyError::Reused(self.key.clone()))),
+        }
     }
 }
 

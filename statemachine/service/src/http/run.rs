@@ -253,7 +253,7 @@ impl Run {
         let asked = Password { password: password.to_owned(), hash: hash.map(str::to_owned) };
         let hashed = self.hashes.iter().find(|hashed| hashed.asked == asked);
         if hashed.is_none() && !self.is_paused() {
-            self.pause.replace(Some(wire::encode_response(&Outcome::Hash(asked), b"")));
+            self.pause.replace(Some(wire::encode_response(&Outcome::Hash { asked, key_user: self.key_user() }, b"")));
         }
         hashed.filter(|_| !self.is_paused()).map(|hashed| hashed.result.clone())
     }
@@ -305,8 +305,12 @@ impl Run {
     }
 
     fn encode_response(&self, response: &Response) -> Vec<u8> {
-        let key_user = self.key.as_ref().and(self.user.as_ref()).map(User::to_string).unwrap_or_default();
-        response.encode(|head| Outcome::Ok(ResponseHead { key_user, ..head }))
+        response.encode(|head| Outcome::Ok(ResponseHead { key_user: self.key_user(), ..head }))
+    }
+
+    /// Returns the [`ResponseHead::key_user`].
+    fn key_user(&self) -> String {
+        self.key.as_ref().and(self.user.as_ref()).map(User::to_string).unwrap_or_default()
     }
 
     /// Returns the response to a retry that can't get its first result, and `why` not.

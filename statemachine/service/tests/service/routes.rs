@@ -178,6 +178,18 @@ fn key_that_is_repeated_with_ten_other_guesses_tells_nothing_more() {
 }
 
 #[test]
+fn scopes_that_share_a_token_and_a_key_each_get_their_own_result_at_a_retry() {
+    let mut door = Harness::<Door>::new();
+    for customer in 1..=20 {
+        for attempt in ["1", "2"] {
+            let request = post("/", "").with_header("idempotency-key", "1").with_header("key", &customer.to_string());
+            let request = request.with_header("authorization", "Bearer gateway").with_header("x-request-id", attempt);
+            assert_eq!(text(&door.fetch(None, &request)), (418, &*format!("[[{customer},null],{customer}]")));
+        }
+    }
+}
+
+#[test]
 fn exhausted_key_still_serves_other_users() {
     let mut door = Harness::<Door>::new();
     let keyed = |path, body: u32| post(path, body.to_string()).with_header("idempotency-key", "1");
@@ -189,11 +201,9 @@ fn exhausted_key_still_serves_other_users() {
 #[test]
 fn retry_for_the_last_item_learns_that_it_has_got_it() {
     let own = format!("theme=dark; session=rsmtoken{}", "a".repeat(35));
-    for (header, ann, bob) in [
-        ("authorization", "Bearer ann", "Bearer bob"),
-        ("cookie", &own, &own.replace("aa", "b1")),
-        ("cookie", "jwt=ann", "jwt=bob"),
-    ] {
+    for (header, ann, bob) in
+        [("authorization", "Bearer ann", "Bearer bob"), ("cookie", &own, &own.replace("aa", "b1"))]
+    {
         let mut door = Harness::<Door>::new();
         let mut buy = |scope, token| {
             let request = post("/last", "").with_header("idempotency-key", "1").with_header("key", scope);

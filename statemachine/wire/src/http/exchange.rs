@@ -140,9 +140,7 @@ impl Exchange {
     pub fn receive(&mut self, result: &[u8]) -> Result<Step, Rejection> {
         match decode_response(result) {
             Some((Outcome::Ok(mut head), body)) => {
-                if self.progress == Progress::Pending {
-                    self.check_key(&KeyOwner { user: std::mem::take(&mut head.key_user), ..KeyOwner::default() })?;
-                }
+                self.check_key_of_user(std::mem::take(&mut head.key_user))?;
                 head.check().or_else(|why| reject(500, why))?;
                 head.headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
                 // Without a body, only the handler knows the length that a GET would have.
@@ -153,8 +151,13 @@ impl Exchange {
                 });
                 Ok(Step::Respond(head, body))
             }
-            Some((Outcome::Hash(password), _)) if self.head.hashes.len() < HASHES_MAX => Ok(Step::Hash(password)),
-            Some((Outcome::Hash(_), _)) => reject(500, format!("a handler can hash or check {HASHES_MAX} passwords")),
+            Some((Outcome::Hash { asked, key_user }, _)) if self.head.hashes.len() < HASHES_MAX => {
+                // The time that a hash takes would show which path the handler has taken.
+                self.check_key_of_user(key_user).map(|()| Step::Hash(asked))
+            }
+            Some((Outcome::Hash { .. }, _)) => {
+                reject(500, format!("a handler can hash or check {HASHES_MAX} passwords"))
+            }
             Some((Outcome::Call { journal_bytes, key_owner }, mut journal))
                 if self.progress == Progress::Pending && journal_bytes <= journal.len() =>
             {
@@ -178,6 +181,15 @@ impl Exchange {
         }
     }
 
+    /// Checks the key for a step that names no scope, unless the handler's request has passed that check.
+    fn check_key_of_user(&self, user: String) -> Result<(), Rejection> {
+        if self.progress == Progress::Pending {
+            self.check_key(&KeyOwner { user, ..KeyOwner::default() })
+        } else {
+            Ok(())
+        }
+    }
+
     /// Stores the result of a [`Step::Hash`].
     pub fn add_hash(&mut self, hashed: Hashed) {
         self.head.hashes.push(hashed);
@@ -191,6 +203,8 @@ impl Exchange {
         if let Some(keyed) = &self.keyed {
             let (is_ok, is_replayed) = (reply.starts_with(br#"{"ok":"#), reply.ends_with(&[REPLAYED]));
             if is_replayed || (!is_ok && text_in(reply, "invalid").is_some_and(|why| why.starts_with(KEY_SPENT))) {
+                // Concurrent repetitions may have exhausted the key since the call.
+                self.check_key(&self.key_owner)?;
                 keyed.count_repetition(&self.key_owner, self.head.time_us);
             }
             if is_ok && !keyed.record_result(&self.key_owner, is_replayed) {

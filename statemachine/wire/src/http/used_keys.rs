@@ -6,7 +6,7 @@
 //!
 //! So each host remembers, in its memory, a fingerprint of the HTTP request that has used a key. After [`VARIANTS_MAX`]
 //! repetitions that differ from it, the host rejects the key whatever the handler does, so a right guess shows no more.
-//! Requests that are in flight by then aren't rejected.
+//! A handler that calls no request for a right guess may have responded before concurrent repetitions are counted.
 
 use std::{
     collections::HashMap,
@@ -50,9 +50,11 @@ pub struct UsedKeys {
 struct Tables {
     /// The first HTTP request, by the hash of a key and its [`KeyOwner`].
     firsts: Recent<Fingerprint>,
-    /// The number of differing repetitions and the time of the first, by the hash of a key and its [`KeyOwner::user`].
-    /// A right guess may call its request with another scope, so the scope is no part of this hash.
+    /// The number of differing repetitions and the time of the first, by the same hash.
     variants: Recent<(u32, i64)>,
+    /// The time at which an owner has reached [`VARIANTS_MAX`], by the hash of a key and its [`KeyOwner::user`]. A right
+    /// guess may call its request with another scope, so the scope is no part of this hash.
+    exhausted: Recent<i64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -103,18 +105,20 @@ impl KeyedRequest {
     /// Records that the module has found the key used.
     pub(super) fn count_repetition(&self, owner: &KeyOwner, now_us: i64) {
         if !self.is_first(owner) {
-            let variants = &mut self.lock().variants;
-            let counted = variants.get(self.id(&owner.user)).filter(|(_, since_us)| now_us - since_us <= COUNTED_US);
+            let Tables { variants, exhausted, .. } = &mut *self.lock();
+            let counted = variants.get(self.id(owner)).filter(|(_, since_us)| now_us - since_us <= COUNTED_US);
             let (count, since_us) = counted.unwrap_or((0, now_us));
-            variants.insert(self.id(&owner.user), (count + 1, since_us));
+            variants.insert(self.id(owner), (count + 1, since_us));
+            if count + 1 >= VARIANTS_MAX {
+                exhausted.insert(self.id(&owner.user), now_us);
+            }
         }
     }
 
     /// Whether the key was repeated with too many other requests for this one to be served.
     pub(super) fn is_exhausted(&self, owner: &KeyOwner, now_us: i64) -> bool {
-        let counted = self.lock().variants.get(self.id(&owner.user));
-        counted.is_some_and(|(count, since_us)| count >= VARIANTS_MAX && now_us - since_us <= COUNTED_US)
-            && !self.is_first(owner)
+        let since_us = self.lock().exhausted.get(self.id(&owner.user));
+        since_us.is_some_and(|since_us| now_us - since_us <= COUNTED_US) && !self.is_first(owner)
     }
 
     /// Whether this HTTP request equals the first that `owner` has sent under the key.

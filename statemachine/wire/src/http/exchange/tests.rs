@@ -57,7 +57,7 @@ fn handler_that_never_gets_through_ends_with_the_cause() {
     assert!(rejection.is_some_and(|it| it.status == 503 && it.why.contains("it has changed")));
 
     let (mut hashing, asked) = (exchange("POST", &[]).unwrap(), Password { password: String::new(), hash: None });
-    let result = encode_response(&Outcome::Hash(asked.clone()), b"");
+    let result = encode_response(&Outcome::Hash { asked: asked.clone(), key_user: String::new() }, b"");
     for _ in 0..HASHES_MAX {
         hashing.receive(&result).unwrap();
         hashing.add_hash(Hashed { asked: asked.clone(), result: None });
