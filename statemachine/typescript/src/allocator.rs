@@ -5,7 +5,9 @@
 
 use std::{
     alloc::{self, Layout},
+    arch::wasm32::memory_size,
     cell::Cell,
+    hint::black_box,
 };
 
 /// Each block begins with its size, padded to the alignment.
@@ -19,6 +21,21 @@ thread_local! {
 #[unsafe(no_mangle)]
 extern "C" fn engine_heap_bytes() -> usize {
     HEAP_BYTES.get()
+}
+
+/// Overwrites the large free chunks of the heap with zeros. A built module has the whole memory except for its zeros, and
+/// the build leaves sources and syntax trees in these chunks.
+pub(crate) fn zero_free_memory() {
+    // The allocator writes a header before each block, so large blocks come first.
+    let mut blocks = Vec::new();
+    for bytes in [32 << 10, 8 << 10] {
+        // The memory grows only when no free chunk is large enough.
+        let pages = memory_size::<0>();
+        while memory_size::<0>() == pages {
+            blocks.push(black_box(vec![0_u8; bytes]));
+        }
+    }
+    drop(black_box(blocks));
 }
 
 fn layout(bytes: usize) -> Layout {

@@ -11,6 +11,7 @@ use service::{HttpRequest, http::wire};
 use statemachine::abi;
 
 use crate::{
+    allocator,
     call::{self, Phase},
     definition::{self, Role},
     faults,
@@ -82,6 +83,7 @@ impl Command {
                 call::take_untimely();
                 loader::drop_runtime();
                 runtime::fix_heap();
+                allocator::zero_free_memory();
                 return Ok(summary);
             }
         }
