@@ -35,7 +35,8 @@ impl Device {
         }
     }
 
-    fn program(self) -> Result<PathBuf> {
+    /// Returns the path of the installed browser.
+    pub fn program(self) -> Result<PathBuf> {
         self.programs().iter().map(|name| find_program(name)).reduce(Result::or).context("it has no program")?
     }
 }
