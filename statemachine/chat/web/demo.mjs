@@ -31,7 +31,7 @@ export async function enter(browser, address, name, shape) {
   await page.goto(`${address}#/login`);
   await page.click("#register");
   await page.fill("[name=name]", name);
-  await page.fill("[name=password]", PASSWORD);
+  for (const field of ["password", "repeated"]) await page.fill(`[name=${field}]`, PASSWORD);
   await page.click(".primary");
   await page.waitForSelector(".me");
   await page.click(".offer button:not(.primary)");

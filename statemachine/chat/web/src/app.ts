@@ -3,14 +3,19 @@
 import { effect, signal } from "@preact/signals";
 
 import { routeOf, urlOf } from "./address";
-import { addDevice, logIn, type LoggedIn, logInAsDevice, register } from "./account/login";
-import { forgetLogin, leaveTab, storedLogin, storeLogin, useInTab } from "./account/stored";
-import { setRecoveryCode } from "./account/password";
-import { Chat } from "./chat/chat";
-import { Refused, Restored } from "./chat/client";
-import type { Outgoing } from "./chat/outbox";
+import { accountExists, addDevice, endDevice, logIn, type LoggedIn, logInAsDevice, register } from "./account/login";
+import { forgetLogin, isPersistent, leaveTab, type StoredLogin, storedLogin, storeLogin, useInTab } from "./account/stored";
+import { AccountDeleted, Chat } from "./chat/chat";
+import { explain, Refused, Restored } from "./chat/client";
+import { collectFiles, hasStorageFailed } from "./chat/local-files";
+import { eraseStore, Store } from "./chat/store";
+import { pause } from "./net/nodes";
 import { announceMessage, showUnread, subscribe } from "./notifications";
 import type { Conversation, Message } from "./generated/chat/v1/chat_pb";
+
+/** How long logging out waits for the servers. Without a response, only this browser forgets the login. */
+const LOGOUT_MS = 3_000;
+const DELETED = "This account has been deleted.";
 
 /** The chat of the logged-in account. Undefined before the login. */
 export const chat = signal<Chat>();
@@ -19,9 +24,11 @@ export const isStarting = signal(true);
 /** Why the user has to log in again, for the login form. */
 export const loginReason = signal("");
 /** The offer to create a recovery code, for a new account or one that has just used up its code. Undefined once answered. */
-export const recoveryOffer = signal<{ isUsedUp: boolean; create: () => Promise<string> }>();
-/** The unsent messages of closed chats, by account. They return to the outbox at the account's next login in this page. */
-const unsent = new Map<string, readonly Outgoing[]>();
+export const recoveryOffer = signal<{ isUsedUp: boolean; password: string }>();
+/** The recovery code that this page has created last, until the user has written it down or it becomes invalid. */
+export const recoveryCode = signal("");
+/** The outcome of an action whose form was closed before the action ended. */
+export const lateOutcome = signal("");
 
 /** The route: `/` for the list, `/c/ID` or `/c/ID/MESSAGE` for a conversation, `/to/NAME` for one without messages. */
 export const path = signal(routeOf(location));
@@ -45,10 +52,9 @@ export async function start() {
   isStarting.value = true;
   const stored = storedLogin();
   try {
-    if (stored) enter(await logInAsDevice(stored));
+    if (stored) enter(await logInAsDevice(stored), stored);
   } catch (error) {
-    if (error instanceof Refused) forgetLogin(stored!.account);
-    loginReason.value = error instanceof Refused ? "This browser has been logged out." : String(error);
+    loginReason.value = endLogin(stored!, error);
   }
   isStarting.value = false;
 }
@@ -66,44 +72,86 @@ interface LoginOptions {
 /** Logs in with a password. */
 export async function enterWith(name: string, password: string, how: LoginOptions) {
   const login = await (how.isNew ? register(name, password, how.invitation) : logIn(name, password));
-  const device = await addDevice(login);
+  if (how.isNew) eraseStore(login.account); // It belonged to a deleted account of this name.
+  const [replaced, device] = [storedLogin(login.account), await addDevice(login)];
   storeLogin(device, how.staysLoggedIn);
   // Use the device's key for later sessions, so that the password's key needn't stay in memory.
-  enter({ ...login, again: async () => (await logInAsDevice(device)).session });
+  enter({ ...login, again: async () => (await logInAsDevice(device)).session }, device);
+  // Nobody has the replaced key any more. Its login may have ended already, and else it expires.
+  if (replaced) endDevice(replaced).catch(() => {});
   const isUsedUp = how.recoveredAccount === login.account;
-  if (how.isNew || isUsedUp) recoveryOffer.value = { isUsedUp, create: () => setRecoveryCode(chat.value!.client, login.account, password) };
+  if (how.isNew || isUsedUp) recoveryOffer.value = { isUsedUp, password };
 }
 
-function enter(login: LoggedIn) {
+function enter(login: LoggedIn, device: StoredLogin) {
   if (path.value === LOGIN) go("/");
   useInTab(login.account);
   loginReason.value = "";
   const announce = (message: Message, about: Conversation) => void announceMessage(message, about, login.account);
   const ended = (error: unknown) => {
-    if (error instanceof Restored) {
-      // Ids have another meaning now, also the route's. So begin again, and keep only the unsent messages.
-      leave();
-      return enter({ ...login, session: error.session });
-    }
-    // The device key was removed: by another login, a new password, an operator or a restore.
-    if (error instanceof Refused) forgetLogin(login.account);
-    leave(error instanceof Refused ? "This browser has been logged out." : String(error));
+    leave();
+    // After a restore, ids have another meaning, also the route's. So begin again.
+    if (error instanceof Restored) enter({ ...login, session: error.session }, device);
+    else loginReason.value = endLogin(device, error);
   };
-  chat.value = new Chat(login, announce, ended, unsent.get(login.account));
-  unsent.delete(login.account);
+  chat.value = new Chat(login, new Store(login.account, isPersistent(login.account)), announce, ended);
+}
+
+/** Removes what is useless after a login has failed with `error`. Returns the reason for the login form. */
+function endLogin({ account, loginId }: StoredLogin, error: unknown) {
+  if (error instanceof AccountDeleted) return forgetAccount(account), DELETED;
+  if (!(error instanceof Refused)) return explain(error);
+  // The device key was removed: by another login, a new password, an operator or a restore. Then the drafts and the
+  // outbox wait for the next login. Or it was removed with the account, which the refusal doesn't tell.
+  forgetLogin(account, loginId);
+  const eraseUnless = (exists: boolean) => {
+    if (exists || chat.value?.account === account) return;
+    forgetAccount(account);
+    loginReason.value &&= DELETED;
+  };
+  accountExists(account).then(eraseUnless, () => {});
+  return "This browser has been logged out.";
+}
+
+function forgetAccount(account: string) {
+  forgetLogin(account);
+  eraseStore(account);
+}
+
+/** Ends this browser's login, and deletes its drafts and its outbox. */
+export async function logOut(open: Chat) {
+  open.outbox.stop();
+  forgetAccount(open.account);
+  const hasEnded = await Promise.race([open.logOut().then(() => true, () => false), pause(LOGOUT_MS)]);
+  eraseStore(open.account); // The user may have typed meanwhile.
+  leave(hasEnded ? "" : "This browser has forgotten the login, but no server has confirmed that it ended. You can end it in the settings of another device.");
+}
+
+/** Deletes the account. With `withMessages`, also deletes all messages that it has sent. */
+export async function deleteAccount(open: Chat, withMessages: boolean) {
+  await open.client.checkConnection();
+  await open.client.executeOnce({ case: withMessages ? "eraseAccount" : "deleteAccount", value: {} }, "accountDeleted");
+  if (chat.value === open) leave(DELETED);
+  forgetAccount(open.account);
 }
 
 /** Closes the chat, and shows the login form with a reason. */
 export function leave(reason = "", to = "/") {
-  if (chat.value) unsent.set(chat.value.account, chat.value.outbox.items.value);
   chat.value?.close();
   chat.value = recoveryOffer.value = undefined;
+  recoveryCode.value = lateOutcome.value = "";
   leaveTab();
   history.replaceState(null, "", urlOf(to));
   path.value = to;
   loginReason.value = reason;
 }
 
+void collectFiles();
+// Ask before the tab is closed with changes that no other tab could send.
+addEventListener("beforeunload", (event) => {
+  const open = chat.value;
+  if (open?.outbox.shown.value.length && (!open.store.isPersistent || hasStorageFailed.value)) event.preventDefault();
+});
 addEventListener("pagehide", () => chat.value?.close());
 // The browser has restored this page from its back/forward cache, but the session was closed with the page.
 addEventListener("pageshow", ({ persisted }) => persisted && location.reload());

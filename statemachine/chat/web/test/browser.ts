@@ -1,14 +1,27 @@
 // What the page's modules use of a browser when they are loaded. Import this before them.
 
-const stored = new Map<string, string>();
+/** As in browsers, the items are the only enumerable properties. */
+class MemoryStorage {
+  [key: string]: unknown;
 
-Object.defineProperty(globalThis, "localStorage", {
-  value: {
-    getItem: (key: string) => stored.get(key) ?? null,
-    setItem: (key: string, value: string) => void stored.set(key, value),
-    removeItem: (key: string) => void stored.delete(key),
-  },
-});
+  getItem(key: string) {
+    return Object.hasOwn(this, key) ? this[key] : null;
+  }
+
+  setItem(key: string, value: string) {
+    this[key] = value;
+  }
+
+  removeItem(key: string) {
+    delete this[key];
+  }
+
+  clear() {
+    for (const key of Object.keys(this)) delete this[key];
+  }
+}
+
+for (const name of ["localStorage", "sessionStorage"]) Object.defineProperty(globalThis, name, { value: new MemoryStorage() });
 Object.defineProperty(globalThis, "navigator", {
   value: { locks: { request: async () => {}, query: async () => ({ held: [] }) } },
 });

@@ -3,6 +3,7 @@
 
 import { createHash } from "node:crypto";
 
+import { Consistency } from "../src/generated/replicator/v1/client_pb";
 import { hex } from "../src/hex";
 import { CallError, nodeAt } from "../src/net/calls";
 import { currentNode } from "../src/net/nodes";
@@ -77,7 +78,7 @@ export class Cluster {
   constructor(config: string) {
     this.#leader = new Module(config);
     this.#follower = { module: new Module(config), index: this.#index, backlog: [] };
-    type Request = { sessionId: Uint8Array; request: Uint8Array; sequence: bigint; minLogIndex: bigint; topics: string[] };
+    type Request = { sessionId: Uint8Array; request: Uint8Array; sequence: bigint; minLogIndex: bigint; consistency: Consistency; topics: string[] };
     const remote = (handle: (request: Request) => object) => async (request: Request) => {
       await this.#travel();
       const response = handle(request);
@@ -96,11 +97,11 @@ export class Cluster {
         }
         return responses.get(sequence)!;
       }),
-      query: remote(({ sessionId, request, minLogIndex }) => {
+      query: remote(({ sessionId, request, minLogIndex, consistency }) => {
         this.#session(sessionId);
         const response = this.intercept?.(request);
         if (response) return { response, logIndex: minLogIndex };
-        if (chance(0.5)) return { response: this.query(sessionId, request), logIndex: this.#index };
+        if (consistency === Consistency.LINEARIZABLE || chance(0.5)) return { response: this.query(sessionId, request), logIndex: this.#index };
         const { module, index } = this.#catchUp(minLogIndex);
         return { response: module.call("rsm_query", { ...this.#input(Kind.request, sessionId, request), index }).response, logIndex: index };
       }),

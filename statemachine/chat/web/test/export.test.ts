@@ -1,6 +1,6 @@
 import "./browser";
 
-import { deepEqual, equal, match } from "node:assert/strict";
+import { deepEqual, equal } from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,7 +9,7 @@ import { test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
 
-import { lineOf } from "../src/chat/export";
+import { lineOf } from "../src/chat/export-format";
 import { zip } from "../src/chat/zip";
 import { MessageSchema } from "../src/generated/chat/v1/chat_pb";
 
@@ -29,8 +29,11 @@ for entry in archive.infolist(): print(entry.filename, entry.file_size, *entry.d
   deepEqual(listed.trim().split("\n"), ["messages.txt 6 2026 5 3 14 5 6", "files/17 日本.bin 100000 2026 1 1 0 0 0"]);
 });
 
-test("a line of an exported conversation names its file", () => {
-  const message = create(MessageSchema, { id: 17n, from: "ann", text: "Look", file: { name: "a:b.png" }, timeUs: 1_700_000_000_000_000n });
-  match(lineOf(message, "bob"), /^2023-11-1\d \d\d:\d\d:20 ann: Look \[files\/17 a_b.png\]$/);
-  equal(lineOf({ ...message, text: "", file: undefined }, "bob").slice(20), "ann: ");
+test("a line of an export has the reply, the file, the edit and the reactions", () => {
+  const message = create(MessageSchema, {
+    ...{ id: 17n, from: "ann", text: "Look\nhere", timeUs: 1_700_000_000_000_000n, editedUs: 1n },
+    ...{ file: { name: "a.png", mediaType: "image/png", bytes: 2_048n }, replyTo: { from: "bob", text: "Where?\nTell me" } },
+    reactions: [{ from: "bob", reaction: "+" }],
+  });
+  equal(lineOf(message), '2023-11-14 22:13:20 #17 ann: (answers bob: "Where?") [file a.png, image/png, 2.0 KiB] Look\n    here (edited) [+ bob]');
 });

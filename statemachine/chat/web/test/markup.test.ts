@@ -40,6 +40,11 @@ test("code and quotes are blocks of their own", () => {
   deepEqual(blocks("```one```"), [["code", "one"]]);
   deepEqual(blocks("> a\n>\n> b\nYes\n>_<"), [["quote", "a\n\nb"], ["text", "Yes\n>_<"]]);
   deepEqual(blocks("```not closed\nx"), [["text", "```not closed\nx"]]);
-  deepEqual(blocks("if a:\n    b"), [["code", "if a:\n    b"]]);
-  equal(plainText("Look:\n```rust\nlet a = 1;\n```\n> **so**"), "Look: let a = 1; so");
+  equal(plainText("Look:\n```rust\nlet a = 1;\n```\n> **so**"), "Look: rust let a = 1; so");
+});
+
+test("an indented line doesn't make a text code, and a fence hides no word", () => {
+  const list = "Plan:\n- read https://example.org\n  - **today**";
+  deepEqual([blocks(list), marked(list)], [[["text", list]], ["link https://example.org", "bold today"]]);
+  deepEqual(blocksOf("```ls\ncd ..\n```"), [{ kind: "code", label: "ls", text: "cd .." }]);
 });

@@ -7,7 +7,7 @@ import { readFileSync } from "node:fs";
 const code = new WebAssembly.Module(readFileSync(process.env.CHAT_WASM ?? "../../../replicator/tools/dev/generated/chat.wasm"));
 
 const HEADER_BYTES = 64;
-const INPUT_BYTES = 64 << 10;
+const INPUT_BYTES = 320 << 10;
 const PAGE_BYTES = 64 << 10;
 
 export const Kind = { request: 0, connect: 2, disconnect: 3 };

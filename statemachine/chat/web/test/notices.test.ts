@@ -23,7 +23,7 @@ test("changes of a group are told to each member", () => {
 });
 
 test("a message is told in one line", () => {
-  equal(summary(message({ text: "Look:\n```sh\nls\n```" }), "bob"), "Look: ls");
+  equal(summary(message({ text: "Look:\n```sh\nls\n```" }), "bob"), "Look: sh ls");
   equal(summary(message({ file: { name: "photo.jpg" } }), "bob"), "photo.jpg");
 });
 

@@ -1,74 +1,233 @@
+// Tests the outbox and the drafts against the real module.
+
 import "./browser";
 
-import { deepEqual } from "node:assert/strict";
+import { deepEqual, equal, match, ok } from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Client } from "../src/chat/client";
-import { Outbox, type Outgoing } from "../src/chat/outbox";
+import { fromBinary } from "@bufbuild/protobuf";
 
-const tick = () => new Promise(setImmediate);
+import { type Change, NOWHERE } from "../src/chat/change";
+import type { Action } from "../src/chat/client";
+import { holdFile } from "../src/chat/local-files";
+import { eraseStore } from "../src/chat/store";
+import { ChatRequestSchema } from "../src/generated/chat/v1/chat_pb";
+import { hex } from "../src/hex";
+import { ME, withThreeUnread } from "./world";
 
-/** An outbox whose uploads wait until `nextPart` is called. `sent` lists the messages that were stored. */
-function create(inherited: Outgoing[] = []) {
-  const sent: string[] = [];
-  const waiting: (() => void)[] = [];
-  const client = {
-    session: { id: new Uint8Array(16), lineage: 2n },
-    executeOnce: async ({ case: kind, value }: { case: string; value: { text: string; file?: { name: string } } }) => {
-      if (kind === "upload") return new Promise<void>((resolve) => waiting.push(resolve));
-      if (value.text === "refused") throw new Error("no");
-      return { messageId: BigInt(sent.push(value.file?.name ?? value.text)) };
-    },
+/** Opens a page that is in the group `team`. */
+async function inTeam() {
+  const { world, conversation, ids } = await withThreeUnread();
+  const team = world.chat.conversation(conversation)!;
+  /** Reading a file isn't on the virtual clock, so tests wait for a condition and not for a time. */
+  const until = async (isTrue: () => boolean, stepMs = 100) => {
+    for (let left = 10_000; !isTrue(); left -= 1) {
+      ok(left > 0, `it never happens that ${isTrue}`);
+      await world.advance(stepMs);
+    }
   };
-  const outbox = new Outbox(client as unknown as Client, "ann", () => 0n, async () => {}, inherited);
-  const add = (text: string, file?: File) => outbox.add({ conversation: 1n, to: "bob", text, file });
-  const nextPart = async () => {
-    await tick();
-    waiting.shift()!();
-    await tick();
+  const flush = async () => {
+    await world.advance(1_000);
+    await until(() => world.chat.outbox.entries.value.every(({ error }) => error));
   };
-  return { outbox, sent, add, nextPart };
+  const add = (change: Change) => world.chat.outbox.add(team, change);
+  const post = (text: string, file?: File) => add({ kind: "post", text, file: file && holdFile(file, false) });
+  const own = () => world.history(ME, conversation).filter(({ from }) => from === ME);
+  const sent = () => own().map(({ text, file }) => file?.name ?? text);
+  /** Calls `act` just before the module executes the page's next request of a kind. */
+  const atRequest = (kind: string, act: () => void) => {
+    world.cluster.beforeRequest = (request) => {
+      if (fromBinary(ChatRequestSchema, request).action.case !== kind) return;
+      world.cluster.beforeRequest = undefined;
+      act();
+    };
+  };
+  /** Lets the module execute the next request of a kind, and cuts the page off before the response. */
+  const loseResponse = async (kind: string) => {
+    atRequest(kind, () => (world.cluster.isCutOff = true));
+    await until(() => world.cluster.isCutOff);
+  };
+  const errors = () => world.chat.outbox.entries.value.map(({ error }) => error);
+  return { world, team, ids, until, flush, add, post, own, sent, atRequest, loseResponse, errors };
 }
 
 const photo = new File([new Uint8Array(40_000)], "photo.jpg");
 
+test("edits, deletions, reactions and texts from an outage survive a reload", async () => {
+  const { world, team, ids, flush, add, post, own, sent, errors } = await inTeam();
+  for (const text of ["tpyo", "regret"]) post(text);
+  await flush();
+  const [typo, regret] = own();
+  world.cluster.isCutOff = true;
+  add({ kind: "edit", messageId: typo.id, text: "typo" });
+  add({ kind: "unsend", messageId: regret.id });
+  add({ kind: "react", messageId: ids[0], reaction: "+" });
+  add({ kind: "mute", isMuted: true });
+  for (const text of ["a", "b"]) post(text);
+  await world.advance(5_000);
+  await world.load();
+  await flush();
+  deepEqual([sent(), errors()], [["typo", "a", "b"], []]);
+  deepEqual([world.history(ME, team.id, ids[0] - 1n)[0].reactions.length, world.conversations(ME)[0].isMuted], [1, true]);
+});
+
+for (const how of ["is reloaded", "is offline until its session has expired"]) {
+  test(`no change runs twice or is reported as failed, if its response is lost and the page ${how}`, async () => {
+    const { world, flush, errors, loseResponse } = await inTeam();
+    const run = async (place: typeof NOWHERE, change: Change) => {
+      world.chat.outbox.add(place, change);
+      await loseResponse(change.kind);
+      if (how === "is reloaded") await world.load();
+      else {
+        await world.advance(16 * 60_000);
+        world.cluster.expire(world.chat.client.session.id);
+        world.cluster.isCutOff = false;
+      }
+      await flush();
+      deepEqual(errors(), [], change.kind);
+    };
+    await run(NOWHERE, { kind: "createGroup", name: "own", members: ["ann"] });
+    const [group, ...twins] = world.conversations(ME).filter(({ name }) => name === "own");
+    deepEqual(twins, []);
+    await run(group, { kind: "post", text: "Hello" });
+    await run(group, { kind: "post", text: "Hello" });
+    await run(group, { kind: "post", text: "", file: holdFile(photo, false) });
+    await run({ id: 0n, name: "carl", isGroup: false }, { kind: "post", text: "First" });
+    const messageId = world.history(ME, group.id)[1].id;
+    await run(group, { kind: "edit", messageId, text: "Hi" });
+    await run(group, { kind: "unsend", messageId });
+    await run(group, { kind: "renameGroup", name: "ours" });
+    await run(group, { kind: "invite", accounts: ["carl"] });
+    await run(group, { kind: "setAdmin", account: "ann", isAdmin: true });
+    await run(group, { kind: "removeMember", account: "carl" });
+    await run(group, { kind: "leaveGroup" });
+    equal(world.history("ann", group.id).length, 8, "two messages and six notices");
+    equal(world.history(ME, world.conversations(ME).find(({ name }) => name === "carl")!.id).length, 1);
+  });
+}
+
+test("a session that expires while the page is offline is replaced, and the page catches up and sends once", async () => {
+  const { world, team, flush, post, sent, errors } = await inTeam();
+  const { session } = world.chat.client;
+  world.cluster.isCutOff = true;
+  post("from the tunnel");
+  await world.advance(16 * 60_000);
+  world.cluster.expire(session.id);
+  world.request("ann", { case: "post", value: { conversation: team.id, text: "four" } });
+  world.cluster.isCutOff = false;
+  await flush();
+  deepEqual([sent(), errors(), world.chat.client.session !== session], [["from the tunnel"], [], true]);
+  equal(world.chat.conversation(team.id)!.unread, world.conversations(ME)[0].unread);
+  await world.check();
+});
+
+for (const kind of ["edit", "unsend"] as const) {
+  test(`a message without a response isn't sent again after another device's ${kind}, unless the user says so`, async () => {
+    const { world, team, flush, post, own, sent, loseResponse, errors } = await inTeam();
+    post("tpyo");
+    await loseResponse("post");
+    world.request(ME, { case: kind, value: { messageId: own()[0].id, text: "typo" } } as Action);
+    await world.load();
+    await flush();
+    const [{ key, session }] = world.chat.outbox.entries.value;
+    deepEqual([sent().includes("tpyo"), session !== undefined], [false, true]);
+    world.chat.outbox.retry(key, team);
+    await flush();
+    deepEqual([sent().at(-1), errors()], ["tpyo", []]);
+  });
+}
+
+test("a change that repeats a pending one is dropped, but an equal text is sent", async () => {
+  const { world, flush, post, sent } = await inTeam();
+  for (let click = 0; click < 2; click += 1) {
+    world.chat.outbox.add(NOWHERE, { kind: "createGroup", name: "own", members: [] });
+    post("yes");
+  }
+  await flush();
+  deepEqual([world.conversations(ME).length, sent()], [2, ["yes", "yes"]]);
+});
+
 test("texts overtake a file, and keep their order", async () => {
-  const { outbox, sent, add, nextPart } = create();
-  add("", photo);
-  for (const text of ["one", "refused", "two"]) add(text);
-  await nextPart();
-  deepEqual([sent, outbox.upload.value.bytes], [["one", "two"], 16_384]);
-  await nextPart();
-  deepEqual([sent.at(-1), outbox.upload.value.bytes], ["photo.jpg", 40_000]);
+  const { flush, post, sent, errors } = await inTeam();
+  post("", new File([new Uint8Array(4 << 20)], "large.bin"));
+  for (const text of ["one", "", "two"]) post(text);
+  await flush();
+  deepEqual([sent(), errors().length], [["one", "two", "large.bin"], 1]);
 });
 
 test("a file that is removed while it is uploaded isn't sent, and the next one is", async () => {
-  const { outbox, sent, add, nextPart } = create();
-  add("", photo);
-  add("", new File(["x"], "next.txt"));
-  await nextPart();
-  outbox.remove(outbox.items.value[0].key);
-  await nextPart();
-  await nextPart();
-  deepEqual([sent, outbox.items.value], [["next.txt"], []]);
+  const { world, flush, post, sent, atRequest, errors } = await inTeam();
+  post("", photo);
+  post("", new File(["x"], "next.txt"));
+  atRequest("upload", () => world.chat.outbox.remove(world.chat.outbox.entries.value[0].key));
+  await flush();
+  deepEqual([sent(), errors()], [["next.txt"], []]);
 });
 
 test("a file isn't mistaken for an equal one that was sent just before", async () => {
-  const { outbox, sent, add, nextPart } = create();
-  add("", photo);
-  add("", photo);
-  await nextPart();
-  await nextPart();
-  deepEqual([sent, outbox.items.value.map(({ sentAfter }) => sentAfter)], [["photo.jpg"], [1n]]);
+  const { world, until, flush, post, sent, loseResponse } = await inTeam();
+  post("", photo);
+  post("", photo);
+  await until(() => sent().length > 0, 1);
+  await loseResponse("upload");
+  await world.load();
+  await flush();
+  deepEqual(sent(), ["photo.jpg", "photo.jpg"]);
 });
 
-test("a message from before a restore loses its ids, and waits for the user", async () => {
-  const replyTo = { messageId: 7n, from: "bob", text: "?" };
-  const { outbox, sent } = create([{ key: "a", lineage: 1n, conversation: 5n, to: "team", text: "old", replyTo, time: 0 }]);
-  await tick();
-  const [item] = outbox.items.value;
-  deepEqual([sent, item.conversation, item.replyTo, Boolean(item.error)], [[], 0n, undefined, true]);
-  outbox.retry("a", 6n);
-  await tick();
-  deepEqual([sent, outbox.items.value], [["old"], []]);
+test("changes from before a restore lose their ids, and wait for the user", async () => {
+  const { world, team, ids, flush, add, sent, errors } = await inTeam();
+  const replyTo = { messageId: ids[0], from: "ann", text: "one" };
+  world.cluster.isCutOff = true;
+  add({ kind: "post", text: "old", replyTo });
+  add({ kind: "react", messageId: ids[0], reaction: "+" });
+  world.chat.drafts.update(team, { text: "begun", replyTo });
+  world.restore();
+  world.cluster.isCutOff = false;
+  await world.advance(10_000);
+  const { outbox, drafts } = world.chat;
+  const [post, reaction] = outbox.entries.value;
+  deepEqual([sent(), post.place.id, post.change], [[], 0n, { kind: "post", text: "old", replyTo: undefined }]);
+  deepEqual([outbox.canRetry(reaction), drafts.get(team)], [false, { text: "begun", files: [] }]);
+  outbox.retry(post.key, team);
+  await flush();
+  deepEqual([sent(), errors().length], [["old"], 1]);
+});
+
+test("the drafts and the unsent messages of release 0.8 open whole", async () => {
+  const { world, team, ids, flush, post, own, errors } = await inTeam();
+  post("arrived", photo);
+  await flush();
+  const item = { to: "team", text: "", session: "", file: "", time: "1", conversation: String(team.id), sentAfter: "0", lineage: "1", quoted: "", quotedFrom: "", quotedText: "" };
+  const items = [
+    { ...item, key: "a", text: "arrived", file: "photo.jpg", session: hex(world.chat.client.session.id), sentAfter: String(ids[2]) },
+    { ...item, key: "b", text: "a reply", quoted: String(ids[0]), quotedFrom: "ann", quotedText: "one" },
+    { ...item, key: "c", text: "the first", to: "carl", conversation: "0", lineage: "" },
+    { ...item, key: "d", text: "lost", file: "plan.pdf" },
+  ];
+  localStorage.setItem(`chat.unsent 0123456789abcdef ${ME}`, JSON.stringify({ items }));
+  localStorage.setItem(`chat.draft ${ME} group ${team.id}`, "to the group");
+  localStorage.setItem(`chat.draft ${ME} ann`, '{"text":"looks like JSON"}');
+  localStorage.setItem("chat.draft ann bob", "of another account");
+  await world.load();
+  await flush();
+  deepEqual(own().map(({ text, replyTo }) => [text, replyTo?.messageId]), [["arrived", undefined], ["a reply", ids[0]]]);
+  equal(world.conversations(ME).find(({ name }) => name === "carl")?.last?.text, "the first");
+  match(String(errors()), /^This browser no longer has plan.pdf. Please choose it again.$/);
+  const texts = [team, { id: 0n, name: "ann" }].map((place) => world.chat.drafts.get(place).text);
+  deepEqual(texts, ["to the group", '{"text":"looks like JSON"}']);
+  deepEqual(Object.keys(localStorage).filter((key) => /^chat\.(draft|unsent)/.test(key)), ["chat.draft ann bob"]);
+});
+
+test("without “Stay logged in”, or after the account's deletion, no text stays in the local storage", async () => {
+  const { world, team, post } = await inTeam();
+  const holds = (storage: Storage) => ["draft", "queued"].map((text) => Object.values(storage).join().includes(`secret ${text}`));
+  world.chat.drafts.update(team, { text: "secret draft" });
+  await world.load(false);
+  await world.advance(3_000);
+  world.cluster.isCutOff = true;
+  post("secret queued");
+  deepEqual([holds(localStorage), holds(sessionStorage)], [[false, false], [true, true]]);
+  eraseStore(ME);
+  deepEqual(holds(sessionStorage), [false, false]);
 });

@@ -48,6 +48,14 @@ export async function accountsFor(session: Session, typedName: string): Promise<
   return isUnique ? [accounts[0], ...forms] : forms;
 }
 
+/** Whether an account exists. Needs no login. */
+export async function accountExists(account: string) {
+  const session = await Session.open();
+  session.forget();
+  const { accounts } = await query(session, { case: "listAccounts", value: { pattern: account } }, "accounts");
+  return accounts.includes(account);
+}
+
 /** Logs in with a password. Older clients used other Unicode forms of names and passwords, so this tries all forms. */
 export const logIn = (typedName: string, typedPassword: string): Promise<LoggedIn> =>
   inNewSession(async (session) => {
@@ -104,6 +112,13 @@ export async function logInAsDevice({ account, loginId, keys }: StoredLogin): Pr
       return session;
     });
   return { account, session: await again(), again };
+}
+
+/** Ends the login of a device key. It logs in with the key first, because a restored cluster uses a login's id again. */
+export async function endDevice(device: StoredLogin) {
+  const { session } = await logInAsDevice(device);
+  session.forget();
+  await execute(session, { case: "endLogin", value: { loginId: device.loginId } }, "done");
 }
 
 /** Name of this browser in the list of logins, such as "Firefox on Linux". */

@@ -18,14 +18,17 @@ type Entry = { account: string; loginId: string; secret: string };
 
 const entries = (storage: Storage): Entry[] => JSON.parse(storage.getItem(KEY) ?? "[]");
 
-/** The accounts that this browser can log in to without a password. */
-export const storedAccounts = () => entries(localStorage).map(({ account }) => account);
+const allEntries = () => [...entries(sessionStorage), ...entries(localStorage)];
 
-/** Returns the login of this tab's account. If the tab has no account yet, returns the last login that was stored. */
-export function storedLogin(): StoredLogin | undefined {
-  const account = sessionStorage.getItem(TAB_KEY);
-  const all = [...entries(sessionStorage), ...entries(localStorage)];
-  const entry = account === null ? all[0] : all.find((entry) => entry.account === account);
+/** The accounts that this tab can log in to without a password. */
+export const storedAccounts = () => [...new Set(allEntries().map(({ account }) => account))];
+
+/** Whether this tab's login to an account outlasts the tab. */
+export const isPersistent = (account: string) => !entries(sessionStorage).some((entry) => entry.account === account);
+
+/** Returns the login to an account, by default this tab's. If the tab has no account yet, returns the last login that was stored. */
+export function storedLogin(account = sessionStorage.getItem(TAB_KEY)): StoredLogin | undefined {
+  const entry = allEntries().find((entry) => account === null || entry.account === account);
   if (!entry) return undefined;
   return { account: entry.account, loginId: BigInt(entry.loginId), keys: keyPair(fromHex(entry.secret)) };
 }
@@ -38,9 +41,10 @@ export function storeLogin({ account, loginId, keys }: StoredLogin, staysLoggedI
   storage.setItem(KEY, JSON.stringify([entry, ...entries(storage)]));
 }
 
-export function forgetLogin(account: string) {
+/** Removes the stored logins to an account. With `loginId`, removes only that one: another tab may have replaced it. */
+export function forgetLogin(account: string, loginId?: bigint) {
   for (const storage of [localStorage, sessionStorage]) {
-    const others = entries(storage).filter((entry) => entry.account !== account);
+    const others = entries(storage).filter((entry) => entry.account !== account || (loginId !== undefined && entry.loginId !== String(loginId)));
     storage.setItem(KEY, JSON.stringify(others));
   }
 }

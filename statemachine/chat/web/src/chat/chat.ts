@@ -6,7 +6,6 @@ import { fromBinary } from "@bufbuild/protobuf";
 
 import type { LoggedIn } from "../account/login";
 import { Events, isLive } from "../net/events";
-import { pause } from "../net/nodes";
 import {
   type AccountDetails,
   ChangeKind,
@@ -17,17 +16,21 @@ import {
   type Conversation,
   type Message,
 } from "../generated/chat/v1/chat_pb";
-import { Attention } from "./attention";
-import { type Action, Client, isRefused, type Result } from "./client";
+import type { Place } from "./change";
+import { Client, isRefused } from "./client";
+import { Drafts } from "./drafts";
 import { Feed } from "./feed";
-import { type Outgoing, Outbox } from "./outbox";
+import { Outbox } from "./outbox";
 import { Contacts } from "./presence";
+import { Reading } from "./reading";
+import type { Store } from "./store";
 import { Timeline } from "./timeline";
 
-/** How long a message must be visible before it is reported as read. */
-const READ_MS = 2_000;
 /** Maximum number of cached timelines. */
 const TIMELINES_MAX = 8;
+
+/** The account was deleted, in this page or on another device. */
+export class AccountDeleted extends Error {}
 
 export class Chat {
   readonly account: string;
@@ -35,18 +38,22 @@ export class Chat {
   readonly feed: Feed;
   readonly contacts: Contacts;
   readonly outbox: Outbox;
+  readonly drafts: Drafts;
+  readonly reading: Reading;
   /** The conversations as the module has listed them, the one with the newest message first. */
   #listed = signal<readonly Conversation[]>([]);
-  /** Read marks that the module hasn't confirmed yet, by conversation. */
-  #pendingMarks = signal<ReadonlyMap<bigint, bigint>>(new Map());
   /** All conversations, the one with the newest message first. A pending read mark at its end hides a count. */
-  readonly conversations = computed(() =>
+  readonly conversations = computed((): readonly Conversation[] =>
     this.#listed.value.map((about) => {
-      const readUpTo = this.#pendingMarks.value.get(about.id) ?? 0n;
+      const readUpTo = this.reading.pendingMarks.value.get(about.id) ?? 0n;
       if (readUpTo <= about.readUpTo) return about;
       return readUpTo < (about.last?.id ?? 0n) ? { ...about, readUpTo } : { ...about, readUpTo, unread: 0, mentions: 0 };
     }),
   );
+  /** Id of the newest known message, of all conversations. */
+  readonly newest = computed(() => this.#listed.value.reduce((newest, { last }) => (last && last.id > newest ? last.id : newest), 0n));
+  /** Counters that increase when loaded search results, or loaded members of groups, may have become stale. */
+  readonly revisions = { messages: signal(0), members: signal(0) };
   readonly isReady = signal(false);
   /** Number of unread messages. Of muted conversations, only mentions count. */
   readonly unread = computed(() =>
@@ -54,7 +61,6 @@ export class Chat {
   );
   /** The account's settings and limits. */
   readonly details = signal<AccountDetails>();
-  #attention = new Attention();
   #timelines = new Map<bigint, Timeline>();
   #events: Events;
   /** Ends the effect that announces this account after each reconnect. */
@@ -62,12 +68,11 @@ export class Chat {
 
   constructor(
     login: LoggedIn,
+    readonly store: Store,
     /** Called once for each new message from another account, unless it was read already. */
     private readonly came: (message: Message, conversation: Conversation) => void,
-    /** Called when the login has ended and logging in again has failed, or with `Restored`. */
+    /** Called when the login has ended and logging in again has failed, or with `Restored` or `AccountDeleted`. */
     private readonly ended: (error: unknown) => void,
-    /** The unsent messages of the account's previous `Chat` in this page. */
-    unsent: readonly Outgoing[] = [],
   ) {
     this.account = login.account;
     this.client = new Client(login.session, login.again);
@@ -75,14 +80,21 @@ export class Chat {
     this.contacts = new Contacts(this.client, () => this.#contactNames());
     const take = (payload: Uint8Array) => this.#takeEvent(fromBinary(ChatPushSchema, payload));
     this.#events = new Events(login.session, { take, missed: () => void this.feed.sync() });
-    const newestIn = (id: bigint) => this.conversation(id)?.last?.id ?? 0n;
     // Presence notices aren't stored, so ask again after each reconnect.
     this.#stopAnnouncing = effect(() => void (isLive.value && untracked(() => this.contacts.ask())));
-    this.outbox = new Outbox(this.client, this.account, newestIn, () => this.feed.sync(), unsent);
+    this.outbox = new Outbox(this.client, store, { newest: () => this.newest.value, sync: () => this.feed.sync() });
+    this.drafts = new Drafts(store, login.session.lineage);
+    this.reading = new Reading(this);
   }
 
   conversation(id: bigint): Conversation | undefined {
     return this.conversations.value.find((conversation) => conversation.id === id);
+  }
+
+  /** Returns the conversation of a change or a draft, if it is listed. A name never stands for a deleted account. */
+  conversationAt({ id, name, isGroup }: Place): Conversation | undefined {
+    if (id) return this.conversation(id);
+    return this.conversations.value.find((about) => about.name === name && !about.isDeleted && about.isGroup === (isGroup ?? about.isGroup));
   }
 
   /** Returns the timeline of a conversation from the cache, or adds one. */
@@ -98,61 +110,15 @@ export class Chat {
     return timeline;
   }
 
-  /**
-   * Marks the visible messages, from `first` to `last`, as read after a short delay. A read mark covers all earlier
-   * messages too, so it stays where it is if an unread message precedes `first`, as after a jump.
-   */
-  read(id: bigint, first: bigint, last: bigint) {
-    const [about, timeline] = [this.conversation(id), this.#timelines.get(id)];
-    if (!about || !timeline) return;
-    timeline.hasSkipped.value = about.unread > 0 && timeline.hasUnreadBetween(about.readUpTo, first);
-    if (!about.unread || timeline.hasSkipped.value || last <= about.readUpTo) return;
-    // Ignore errors: the messages are then shown as unread again.
-    if (!this.#pendingMarks.value.has(id)) void this.#reportMarks(id, last).catch(() => {});
-    this.#pendingMarks.value = new Map(this.#pendingMarks.value).set(id, last);
-  }
-
-  /** Reports a conversation's pending read marks, if somebody is there. Whoever closes the page earlier hasn't read. */
-  async #reportMarks(conversation: bigint, first: bigint) {
-    const pending = () => this.#pendingMarks.value.get(conversation)!;
-    try {
-      for (let messageId = first; ; messageId = pending()) {
-        await pause(READ_MS);
-        if (await this.#attention.until(messageId)) messageId = pending();
-        await this.execute({ case: "readUpTo", value: { conversation, messageId } }, "conversation");
-        if (pending() <= messageId) return;
-      }
-    } finally {
-      this.#pendingMarks.value = new Map([...this.#pendingMarks.value].filter(([id]) => id !== conversation));
-    }
-  }
-
-  /** Marks all conversations as read, up to the newest message that the page knows. Later messages stay unread. */
-  async markAllRead() {
-    const allUpTo = this.#listed.value.reduce((newest, { last }) => (last && last.id > newest ? last.id : newest), 0n);
-    for (let more = true; more; ) ({ more } = await this.client.execute({ case: "readMany", value: { allUpTo } }, "marked"));
-    await this.feed.sync();
-  }
-
-  /** Executes an idempotent request, and waits until the page shows its effect. */
-  async execute(action: Action, expected: Result["case"]) {
-    await this.client.execute(action, expected);
-    await this.feed.sync();
-  }
-
   async loadDetails() {
     this.details.value = await this.client.query({ case: "getAccount", value: {} }, "accountDetails");
   }
 
-  /** Ends another login of the account. If it has already ended, updates the list in `details`, and throws. */
+  /** Ends another login of the account. Throws if it has already ended. */
   async endLogin(loginId: bigint) {
-    try {
-      await this.client.execute({ case: "endLogin", value: { loginId } }, "done");
-    } catch (error) {
-      if (!isRefused(error, ChatErrorCode.NO_SUCH_LOGIN)) throw error;
-      await this.loadDetails();
-      throw new Error("That login had already ended.", { cause: error });
-    }
+    await this.client.execute({ case: "endLogin", value: { loginId } }, "done").catch((error) => {
+      throw isRefused(error, ChatErrorCode.NO_SUCH_LOGIN) ? new Error("That login had already ended.", { cause: error }) : error;
+    });
   }
 
   /** Ends the login of this browser. Call `close` afterwards. */
@@ -166,7 +132,7 @@ export class Chat {
   /** Closes the session and all subscriptions, for example because the page is closing. */
   close() {
     this.#stopAnnouncing();
-    for (const part of [this.#attention, this.feed, this.#events, this.outbox]) part.stop();
+    for (const part of [this.reading, this.feed, this.#events, this.outbox]) part.stop();
     this.contacts.leave();
   }
 
@@ -182,7 +148,7 @@ export class Chat {
       case "presence":
         return this.contacts.takePresence(value);
       case "accountDeleted":
-        return this.ended(new Error("This account has been deleted."));
+        return this.ended(new AccountDeleted());
       default:
         // After `loggedOut`, the query is refused, so the client logs in again.
         return void this.feed.sync();
@@ -201,6 +167,9 @@ export class Chat {
       const newest = ({ last }: Conversation) => last?.timeUs ?? 0n;
       if (hasGap || changes.length > 0) this.#listed.value = [...all.values()].sort((a, b) => Number(newest(b) - newest(a)));
       this.isReady.value = true;
+      const has = (...kinds: ChangeKind[]) => hasGap || changes.some(({ kind }) => kinds.includes(kind));
+      if (has(ChangeKind.EDITED, ChangeKind.DELETED, ChangeKind.LEFT)) this.revisions.messages.value += 1;
+      if (has(ChangeKind.CONVERSATION) || changes.some(({ message }) => message?.notice)) this.revisions.members.value += 1;
       for (const [id, timeline] of this.#timelines) {
         if (!all.has(id)) this.#timelines.delete(id);
         else if (timeline.isReady.value && (hasGap || !timeline.apply(changes))) stale.push(timeline);
@@ -219,9 +188,7 @@ export class Chat {
       const about = all.get(conversation);
       if (kind !== ChangeKind.NEW || !message || !about) continue;
       this.contacts.stopTyping(conversation, message.from);
-      if (!message.unread || message.from === this.account) continue;
-      this.#attention.arrived(message.id);
-      this.came(message, about);
+      if (message.unread && message.from !== this.account) this.came(message, about);
     }
   }
 

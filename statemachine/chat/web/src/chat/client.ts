@@ -11,6 +11,7 @@ import {
   type ChatResponse,
   ChatResponseSchema,
 } from "../generated/chat/v1/chat_pb";
+import type { Consistency } from "../generated/replicator/v1/client_pb";
 
 export type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
 type Query = NonNullable<MessageInitShape<typeof ChatQuerySchema>["action"]>;
@@ -41,7 +42,17 @@ export class Restored extends Error {
 }
 
 /** It is unknown whether a request was executed, because its session ended before a response arrived. */
-export class OutcomeUnknown extends Error {}
+export class OutcomeUnknown extends Error {
+  constructor(message = "The connection was lost for too long, so it is unknown whether this was done.") {
+    super(message);
+  }
+}
+
+/** Returns the text that the user sees for an error. */
+export function explain(error: unknown) {
+  if (error instanceof CallError && error.isTemporary) return "No server answers.";
+  return error instanceof Error ? error.message : String(error);
+}
 
 const encodedQuery = (action: Query) => toBinary(ChatQuerySchema, create(ChatQuerySchema, { action }));
 
@@ -56,15 +67,21 @@ function answer<Case extends Result["case"]>(bytes: Uint8Array, expected: Case):
   return result.value as Value<Case>;
 }
 
-/** Executes a request in a given session, which needn't be logged in. */
+/** Executes a request in a given session, at most once. Throws `OutcomeUnknown` if the session ends before a response arrives. */
 export async function execute<Case extends Result["case"]>(session: Session, action: Action, expected: Case) {
-  return answer(await session.execute(toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }))), expected);
+  const response = await session.execute(toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }))).catch((error) => {
+    throw error instanceof CallError && error.endsSession ? new OutcomeUnknown() : error;
+  });
+  return answer(response, expected);
 }
 
 /** Executes a query in a given session, which needn't be logged in. */
-export async function query<Case extends Result["case"]>(session: Session, action: Query, expected: Case) {
-  return answer(await session.query(encodedQuery(action)), expected);
+export async function query<Case extends Result["case"]>(session: Session, action: Query, expected: Case, consistency?: Consistency) {
+  return answer(await session.query(encodedQuery(action), { consistency }), expected);
 }
+
+/** Whether an error means that the session has ended, so that another session may succeed. */
+const hasSessionEnded = (error: unknown) => error instanceof OutcomeUnknown || (error instanceof CallError && error.endsSession);
 
 export class Client {
   #renewing: Promise<Session> | undefined;
@@ -76,26 +93,36 @@ export class Client {
     private readonly logIn: () => Promise<Session>,
   ) {}
 
-  /** Executes an idempotent request. If the session ends meanwhile, repeats the request in another one. */
-  async execute<Case extends Result["case"]>(action: Action, expected: Case): Promise<Value<Case>> {
-    return this.#withRenewal((session) => execute(session, action, expected));
+  /**
+   * Executes an idempotent request. If the session ends meanwhile, repeats the request in another one. Pass a function
+   * if the request has a signature, which is valid in only one session.
+   */
+  async execute<Case extends Result["case"]>(action: Action | ((session: Session) => Action), expected: Case): Promise<Value<Case>> {
+    return this.#withRenewal((session) => execute(session, typeof action === "function" ? action(session) : action, expected));
   }
 
   /** Executes a request at most once. Throws `OutcomeUnknown` if the session ends before a response arrives. */
   async executeOnce<Case extends Result["case"]>(action: Action, expected: Case, session = this.session): Promise<Value<Case>> {
-    return execute(session, action, expected).catch((error) => {
-      if (error instanceof CallError && error.endsSession) throw new OutcomeUnknown(error.message);
-      throw error;
-    });
+    return execute(session, action, expected);
   }
 
-  async query<Case extends Result["case"]>(action: Query, expected: Case): Promise<Value<Case>> {
-    return this.#withRenewal((session) => query(session, action, expected));
+  async query<Case extends Result["case"]>(action: Query, expected: Case, consistency?: Consistency): Promise<Value<Case>> {
+    return this.#withRenewal((session) => query(session, action, expected, consistency));
+  }
+
+  /**
+   * Renews the session if it has ended, and throws if no node responds. Call it before a request that must not wait
+   * through an outage and take effect long afterwards.
+   */
+  async checkConnection() {
+    await this.query({ case: "whoAmI", value: {} }, "loggedIn").catch((error) => {
+      throw new Error(`${explain(error)} Nothing was changed.`, { cause: error });
+    });
   }
 
   /** Sends a notice, such as "is typing", without waiting for the answer. Errors are ignored. */
   notify(action: Query) {
-    this.session.query(encodedQuery(action), NOTICE_MS).catch(() => {});
+    this.session.query(encodedQuery(action), { patienceMs: NOTICE_MS }).catch(() => {});
   }
 
   /**
@@ -108,7 +135,7 @@ export class Client {
     ended.forget();
     this.#renewing ??= this.logIn().finally(() => (this.#renewing = undefined));
     const next = await this.#renewing.catch((error) => {
-      if (!(error instanceof CallError && error.endsSession)) throw error;
+      if (!hasSessionEnded(error)) throw error;
     });
     if (!next) return this.renew(ended); // The new session has ended too, before its login.
     if (next.lineage !== ended.lineage) throw (this.#restored ??= new Restored(next));
@@ -125,8 +152,7 @@ export class Client {
     try {
       return await ask(session);
     } catch (error) {
-      const hasEnded = (error instanceof CallError && error.endsSession) || isRefused(error, ChatErrorCode.NOT_LOGGED_IN);
-      if (!hasEnded) throw error;
+      if (!hasSessionEnded(error) && !isRefused(error, ChatErrorCode.NOT_LOGGED_IN)) throw error;
       await this.renew(session);
       return this.#withRenewal(ask);
     }

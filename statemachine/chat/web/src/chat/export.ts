@@ -1,10 +1,10 @@
-// Saves a conversation and its files as a ZIP archive.
+// Saves a conversation as a ZIP archive, with what `chat export` writes: `messages.txt`, `messages.json` and `files/`.
 
-import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
+import { ChatErrorCode, type Conversation, type Message } from "../generated/chat/v1/chat_pb";
 import type { Chat } from "./chat";
-import { Refused } from "./client";
+import { isRefused } from "./client";
+import { conversationJson, lineOf, messageJson } from "./export-format";
 import { readFile } from "./files";
-import { noticeText } from "./notices";
 import { type Entry, zip } from "./zip";
 
 const PAGE = 1_000;
@@ -17,40 +17,32 @@ const pathPart = (name: string) => name.replace(/[\\/:*?"<>|]/g, "_").replace(/^
 
 const dateOf = ({ timeUs }: Message) => new Date(Number(timeUs / 1_000n));
 
-/** Returns the path of a message's file in an archive. The message's id keeps files of the same name apart. */
-const pathOf = ({ id, file }: Message) => `files/${id} ${pathPart(file!.name)}`;
-
-/** Downloads the files of these messages. Leaves out files that the servers no longer have. */
+/** Downloads the files of these messages, by message id. Leaves out files that the servers no longer have. */
 async function download(chat: Chat, messages: readonly Message[], progress: Progress) {
-  const files: Entry[] = [];
+  const files = new Map<bigint, Entry>();
   for (const [done, message] of messages.entries()) {
     progress(done, messages.length);
     try {
-      files.push({ name: pathOf(message), content: await readFile(chat.client, message.id, ""), date: dateOf(message) });
+      // The message's id keeps files of the same name apart.
+      const name = `${message.id} ${pathPart(message.file!.name)}`;
+      files.set(message.id, { name, content: await readFile(chat.client, message.id, ""), date: dateOf(message) });
     } catch (error) {
-      if (!(error instanceof Refused)) throw error;
+      if (!isRefused(error, ChatErrorCode.NO_SUCH_FILE) && !isRefused(error, ChatErrorCode.NO_SUCH_MESSAGE)) throw error;
     }
   }
   return files;
 }
 
 /** Offers a file to the user, as a download. */
-function save(name: string, content: Blob) {
+export function save(name: string, content: Blob) {
   const href = URL.createObjectURL(content);
   Object.assign(document.createElement("a"), { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
-/** Writes a message as a line of text. */
-export function lineOf(message: Message, account: string) {
-  const { from, text, file, notice } = message;
-  const time = dateOf(message).toLocaleString("sv-SE");
-  if (notice) return `${time} ${noticeText(message, account)}`;
-  return `${time} ${from}: ${[text, file && `[${pathOf(message)}]`].filter(Boolean).join(" ")}`;
-}
-
-/** Saves a whole conversation with its files. */
-export async function saveConversation(chat: Chat, { id: conversation, name }: Conversation, progress: Progress) {
+/** Saves a whole conversation with its files. Returns the number of files that the servers no longer have. */
+export async function saveConversation(chat: Chat, about: Conversation, progress: Progress) {
+  const conversation = about.id;
   let messages: Message[] = [];
   for (let beforeId = 0n; ; ) {
     const page = await chat.client.query({ case: "listHistory", value: { conversation, beforeId, pageSize: PAGE } }, "messages");
@@ -58,7 +50,14 @@ export async function saveConversation(chat: Chat, { id: conversation, name }: C
     if (!page.more) break;
     beforeId = page.nextId;
   }
-  const text = messages.map((message) => `${lineOf(message, chat.account)}\n`);
-  const files = await download(chat, messages.filter(({ file }) => file), progress);
-  save(`${pathPart(name)}.zip`, await zip([{ name: "messages.txt", content: new Blob(text), date: new Date() }, ...files]));
+  const withFiles = messages.filter(({ file }) => file);
+  const files = await download(chat, withFiles, progress);
+  const json = { conversation: conversationJson(about), messages: messages.map((message) => messageJson(message, files.get(message.id)?.name ?? null)) };
+  const entries = [
+    { name: "messages.txt", content: new Blob(messages.map((message) => `${lineOf(message)}\n`)), date: new Date() },
+    { name: "messages.json", content: new Blob([JSON.stringify(json)]), date: new Date() },
+    ...[...files.values()].map((file) => ({ ...file, name: `files/${file.name}` })),
+  ];
+  save(`${pathPart(about.name)}.zip`, await zip(entries));
+  return withFiles.length - files.size;
 }

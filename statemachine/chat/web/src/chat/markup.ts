@@ -4,6 +4,8 @@
 export interface Block {
   kind: "text" | "code" | "quote";
   text: string;
+  /** The word after the opening ``` of code. It is usually a language, but may be the first line, so it is shown. */
+  label?: string;
 }
 
 /** Part of a block that isn't code. */
@@ -12,10 +14,8 @@ export interface Span {
   text: string;
 }
 
-/** Code between ``` and ```, without the name of its language. */
-const FENCED = /\n?```(?:[\w+#.-]*[ \t]*\n)?([^]+?)\n?```[ \t]*\n?/g;
-/** Indented lines, which are code even without ```. */
-const INDENTED = /\n(?:\t| {2,})/;
+/** Code between ``` and ```, with its label. */
+const FENCED = /\n?```(?:([\w+#.-]*)[ \t]*\n)?([^]+?)\n?```[ \t]*\n?/g;
 /** Each alternative reads a character at most a few times, so that no text can block the page. */
 const SPANS = /`(?<code>[^`\n]+)`|\*\*(?=[^\s*])(?<bold>[^*\n]*[^*\s])\*\*(?!\w)|(?<link>https?:\/\/[\p{L}\p{N}[][^\s<>"]{0,2000})/u;
 /** Characters after a link that belong to the sentence. */
@@ -26,10 +26,9 @@ export function blocksOf(text: string): Block[] {
   const blocks: Block[] = [];
   let end = 0;
   for (const fenced of text.matchAll(FENCED)) {
-    blocks.push(...paragraphs(text.slice(end, fenced.index)), { kind: "code", text: fenced[1] });
+    blocks.push(...paragraphs(text.slice(end, fenced.index)), { kind: "code", label: fenced[1], text: fenced[2] });
     end = fenced.index + fenced[0].length;
   }
-  if (end === 0 && INDENTED.test(`\n${text}`) && text.includes("\n")) return [{ kind: "code", text }];
   return [...blocks, ...paragraphs(text.slice(end))];
 }
 
@@ -88,6 +87,6 @@ function withoutEnd(link: string) {
 
 /** Returns a text without its markup, in one line, for previews. */
 export function plainText(text: string) {
-  const shown = (block: Block) => (block.kind === "code" ? block.text : spansOf(block.text).map((span) => span.text).join(""));
+  const shown = (block: Block) => (block.kind === "code" ? [block.label, block.text].filter(Boolean).join(" ") : spansOf(block.text).map((span) => span.text).join(""));
   return blocksOf(text).map(shown).join(" ");
 }

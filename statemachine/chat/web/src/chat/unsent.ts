@@ -1,11 +1,12 @@
-// Stores unacknowledged messages in the browser. If a page is closed before they are sent, the next page sends them.
+// Stores the outbox of each tab. If a tab is closed before its outbox is empty, another tab adopts the entries.
 
 import { randomName } from "../hex";
-import type { Outgoing } from "./outbox";
+import type { Entry } from "./outbox";
+import { legacyOutboxes, type Store } from "./store";
 
 const tab = randomName();
 const lockOf = (tab: string) => `chat.tab ${tab}`;
-const keyOf = (account: string, tab: string) => `chat.unsent ${tab} ${account}`;
+const OUTBOX = "outbox ";
 
 /** How long other pages may take to say that they are open. */
 const ANSWER_MS = 500;
@@ -32,40 +33,32 @@ async function isOpen(other: string) {
   return isAnswered.finally(() => channel.close());
 }
 
-export function storeUnsent(account: string, items: readonly Outgoing[]) {
-  if (items.length === 0) localStorage.removeItem(keyOf(account, tab));
-  else localStorage.setItem(keyOf(account, tab), JSON.stringify({ items: items.map(toText) }));
-}
+export const loadOutbox = (store: Store, owner = tab) => store.get<Entry[]>(OUTBOX + owner) ?? [];
 
-/** Removes and returns the unsent messages of closed pages. */
-export async function takeUnsent(account: string): Promise<Outgoing[]> {
-  const taken: Outgoing[] = [];
-  for (const key of Object.keys(localStorage)) {
-    const [kind, other] = key.split(" ", 2);
-    if (kind !== "chat.unsent" || other === tab || key !== keyOf(account, other)) continue;
-    if (await isOpen(other)) continue;
-    const stored = localStorage.getItem(key); // Another page may have taken them meanwhile.
-    localStorage.removeItem(key);
-    if (stored) taken.push(...(JSON.parse(stored).items as Record<string, string>[]).map(fromText));
+export const saveOutbox = (store: Store, entries: readonly Entry[], owner = tab) => store.set(OUTBOX + owner, entries.length > 0 ? entries : undefined);
+
+/** Passes the entries of each closed tab to `adopt`, which returns whether it has taken them. If so, removes the original. */
+export async function adoptOutboxes(store: Store, adopt: (entries: Entry[]) => boolean) {
+  for (const { key, tab: other } of legacyOutboxes(store.account)) {
+    const stored = !(await isOpen(other)) && localStorage.getItem(key);
+    if (stored && adopt(JSON.parse(stored).items.map(fromLegacy))) localStorage.removeItem(key);
   }
-  return taken;
+  for (const other of store.namesAfter(OUTBOX)) {
+    // Read the entries after `isOpen`, because another tab may have adopted them meanwhile.
+    if (other !== tab && !(await isOpen(other)) && adopt(loadOutbox(store, other))) saveOutbox(store, [], other);
+  }
 }
 
-/** Converts all fields to strings, because JSON has no 64-bit integers. */
-function toText({ lineage, conversation, replyTo, sentAfter = 0n, session = "", file, time, ...texts }: Outgoing): Record<string, string> {
+/** Converts a message that release 0.8 has stored. It has only the name of a file. */
+function fromLegacy({ key, to, text, file, session, quoted, lineage, ...stored }: Record<string, string>): Entry {
+  const id = BigInt(stored.conversation);
+  const replyTo = quoted ? { messageId: BigInt(quoted), from: stored.quotedFrom, text: stored.quotedText } : undefined;
   return {
-    ...{ key: texts.key, to: texts.to, text: texts.text, session, file: file?.name ?? "", time: String(time) },
-    ...{ conversation: String(conversation), sentAfter: String(sentAfter), lineage: String(lineage ?? "") },
-    ...{ quoted: String(replyTo?.messageId ?? ""), quotedFrom: replyTo?.from ?? "", quotedText: replyTo?.text ?? "" },
-  };
-}
-
-function fromText({ key, to, text, session, file, ...stored }: Record<string, string>): Outgoing {
-  const { quoted, quotedFrom, quotedText, lineage } = stored;
-  return {
-    ...{ key, to, text, session: session || undefined, time: Number(stored.time) },
-    ...{ conversation: BigInt(stored.conversation), sentAfter: BigInt(stored.sentAfter), lineage: lineage ? BigInt(lineage) : undefined },
-    replyTo: quoted ? { messageId: BigInt(quoted), from: quotedFrom, text: quotedText } : undefined,
-    error: file ? `${file} wasn't sent before the page was closed. Please choose it again.` : undefined,
+    key,
+    change: { kind: "post", text, replyTo, file: file ? { key, name: file, type: "", size: 0 } : undefined },
+    place: { id, name: to, isGroup: id ? undefined : false },
+    lineage: lineage ? BigInt(lineage) : undefined,
+    session: session || undefined,
+    sentAfter: BigInt(stored.sentAfter),
   };
 }

@@ -70,6 +70,11 @@ export class CallError extends Error {
     return !this.isRefusal && !FINAL.has(this.reason);
   }
 
+  /** Whether the request itself is at fault: it had no effect, and would fail again. */
+  get isRejection() {
+    return ["MODULE_TRAPPED", "INVALID_REQUEST", "REQUEST_TOO_LARGE"].includes(this.reason);
+  }
+
   /** Whether the session no longer exists. */
   get endsSession() {
     return this.reason === "SESSION_EXPIRED" || this.reason === "LINEAGE_MISMATCH";

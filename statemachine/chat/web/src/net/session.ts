@@ -19,7 +19,8 @@ export class Session {
   seen: bigint;
   #next = 1n;
   #requests = new Queue();
-  #timer = setInterval(() => void this.#keepAlive(), KEEP_ALIVE_MS);
+  // If the session expires meanwhile, the next request or query finds that out.
+  #timer = setInterval(() => void this.#keepAlive().catch(() => {}), KEEP_ALIVE_MS);
 
   private constructor(opened: OpenSessionResponse) {
     this.id = opened.sessionId;
@@ -52,9 +53,9 @@ export class Session {
   }
 
   /** Executes a query. Its result includes all changes that this page has seen. */
-  async query(request: Uint8Array, patienceMs = QUERY_MS): Promise<Uint8Array> {
+  async query(request: Uint8Array, { patienceMs = QUERY_MS, consistency = Consistency.SESSION } = {}): Promise<Uint8Array> {
     const { id: sessionId, lineage, seen: minLogIndex } = this;
-    const query = { request, consistency: Consistency.SESSION, minLogIndex, sessionId, lineage };
+    const query = { request, consistency, minLogIndex, sessionId, lineage };
     const answer = await call((node, options) => node.query(query, options), patienceMs);
     this.saw(answer.logIndex);
     return answer.response;

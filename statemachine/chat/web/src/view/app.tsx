@@ -1,5 +1,8 @@
+import { useLayoutEffect, useRef } from "preact/hooks";
+
 import { BASE } from "../address";
-import { chat, isStarting, path } from "../app";
+import { chat, go, isStarting, path } from "../app";
+import type { Place } from "../chat/change";
 import type { Chat } from "../chat/chat";
 import { trouble } from "../net/nodes";
 import { Conversation } from "./conversation";
@@ -7,7 +10,9 @@ import { useDroppedFiles } from "./dropped";
 import { Login } from "./login";
 import { Sidebar } from "./sidebar";
 import { LinkState } from "./link-state";
+import { parseRoute, routeTo } from "./routes";
 import { isStartingChat } from "./start-chat";
+import { Unlisted } from "./unlisted";
 
 export function App() {
   if (chat.value) return <Main key={String(chat.value.client.session.lineage)} chat={chat.value} />;
@@ -45,23 +50,26 @@ function Start({ chat }: { chat: Chat }) {
 
 function Main({ chat }: { chat: Chat }) {
   useDroppedFiles(); // The browser mustn't open them instead of the chat.
-  const [, kind, rest = "", message = ""] = path.value.split("/");
-  const to = kind === "to" ? decodeURIComponent(rest) : "";
-  const isOpen = ({ id, name, isGroup }: { id: bigint; name: string; isGroup: boolean }) =>
-    kind === "c" ? String(id) === rest : !isGroup && name === to;
-  const about = kind ? chat.conversations.value.find(isOpen) : undefined;
+  const { to, id, message = 0n } = parseRoute(path.value);
+  const about = to ? chat.conversationAt({ id: 0n, name: to, isGroup: false }) : id ? chat.conversation(id) : undefined;
+  const shown = useRef<Place | undefined>(undefined);
+  if (about) shown.current = about;
+  const former = !about && id && shown.current?.id === id ? shown.current : undefined;
+  // A conversation with an account is listed from its first message until its last one is deleted.
+  const name = about?.name ?? to ?? (former?.isGroup === false ? former.name : "");
+  useLayoutEffect(() => {
+    if (to && about) go(`/c/${about.id}`);
+    else if (former && name) go(routeTo(name));
+  });
   // The key must not change when the first message creates the conversation, or the component would lose its state.
-  const key = about?.isGroup ? `group ${about.id}` : (about?.name ?? to);
+  const key = about?.isGroup || about?.isDeleted ? `id ${about.id}` : name;
+  const isOpen = chat.isReady.value && (name !== "" || id !== undefined);
   return (
-    <div class={`app ${about || to ? "with-conversation" : ""}`}>
+    <div class={`app ${isOpen ? "with-conversation" : ""}`}>
       <h1 class="unseen">Chat</h1>
       <LinkState isStale={chat.feed.isUnsupported.value} />
       <Sidebar chat={chat} />
-      {about || to ? (
-        <Conversation key={key} chat={chat} about={about} to={about?.name ?? to} message={/^\d+$/.test(message) ? BigInt(message) : 0n} />
-      ) : (
-        <Start chat={chat} />
-      )}
+      {!isOpen ? <Start chat={chat} /> : name ? <Conversation key={key} {...{ chat, about, name, message }} /> : <Unlisted {...{ chat, former }} id={id!} />}
     </div>
   );
 }

@@ -1,9 +1,12 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { chat } from "../app";
+import { save } from "../chat/export";
 import { readFile } from "../chat/files";
 import type { File } from "../generated/chat/v1/chat_pb";
+import { useAction } from "./action";
 import { Icon } from "./icons";
+import { useLoad } from "./load";
 import { Dialog } from "./panel";
 import { visible } from "./text";
 
@@ -13,62 +16,65 @@ const PICTURES = new Set(["image/png", "image/jpeg", "image/gif", "image/webp", 
 export const sizeText = (bytes: number) =>
   bytes < 1_000_000 ? `${Math.ceil(bytes / 1_000)} KB` : `${(bytes / 1_000_000).toFixed(1)} MB`;
 
-/** Waits until the browser knows the size of a picture, so that the messages below it move only once. */
-const decode = (url: string) => Object.assign(new Image(), { src: url }).decode();
+interface Props {
+  messageId: bigint;
+  file: File;
+}
 
-export function Attachment({ messageId, file }: { messageId: bigint; file: File }) {
-  const [isPicture, setPicture] = useState(PICTURES.has(file.mediaType));
-  const [url, setUrl] = useState("");
-  const [error, setError] = useState("");
-  const load = async (type: string) => {
-    try {
-      return URL.createObjectURL(await readFile(chat.value!.client, messageId, type));
-    } catch (error) {
-      setError(String(error));
-      return "";
-    }
-  };
-  useEffect(() => {
-    if (!isPicture) return;
-    let shown = "";
-    void load(file.mediaType).then(async (url) => {
-      shown = url;
-      if (url) await decode(url).then(() => setUrl(url), () => setPicture(false));
-    });
-    return () => URL.revokeObjectURL(shown);
-  }, [messageId]);
+export const Attachment = (props: Props) => (PICTURES.has(props.file.mediaType) ? <Picture {...props} /> : <Download {...props} />);
 
-  const save = async () => {
-    const href = url || (await load("application/octet-stream"));
-    if (!href) return;
-    Object.assign(document.createElement("a"), { href, download: file.name }).click();
-  };
-  const name = visible(file.name);
+function Picture({ messageId, file }: Props) {
+  const { value: content, status } = useLoad([messageId], () => readFile(chat.value!.client, messageId, file.mediaType));
+  /** Empty until the picture is decoded, and undefined if that has failed. */
+  const [url, setUrl] = useState<string | undefined>("");
   const [isLarge, enlarge] = useState(false);
-  if (isPicture && !error) {
+  useEffect(() => {
+    if (!content) return;
+    const src = URL.createObjectURL(content);
+    // Wait until the browser knows the size of the picture, so that the messages below it move only once.
+    Object.assign(new Image(), { src }).decode().then(() => setUrl(src), () => setUrl(undefined));
+    return () => URL.revokeObjectURL(src);
+  }, [content]);
+  const name = visible(file.name);
+  if (url === undefined) return <Download {...{ messageId, file }} />;
+  if (!url) {
     return (
-      <>
-        <button type="button" class="picture" onClick={() => enlarge(url !== "")} title={name}>
-          {url ? <img src={url} alt={name} /> : <span class="waiting">{name}</span>}
-        </button>
-        {isLarge && (
-          <Dialog title={name} class="large" close={() => enlarge(false)}>
-            <img src={url} alt={name} />
-            <button type="button" onClick={save}>
-              Download
-            </button>
-          </Dialog>
-        )}
-      </>
+      <div class="picture waiting">
+        <bdi>{name}</bdi>
+        {status}
+      </div>
     );
   }
   return (
-    <button type="button" class="file" onClick={save}>
-      <Icon name="file" />
-      <span>
-        <bdi>{name}</bdi>
-        <small>{error || sizeText(Number(file.bytes))}</small>
-      </span>
-    </button>
+    <>
+      <button type="button" class="picture" onClick={() => enlarge(true)} title={name}>
+        <img src={url} alt={name} />
+      </button>
+      {isLarge && (
+        <Dialog title={name} class="large" close={() => enlarge(false)}>
+          <img src={url} alt={name} />
+          <button type="button" onClick={() => save(file.name, content!)}>
+            Download
+          </button>
+        </Dialog>
+      )}
+    </>
+  );
+}
+
+function Download({ messageId, file }: Props) {
+  const action = useAction(`Downloading ${file.name} (#${messageId})`);
+  const download = async () => save(file.name, await readFile(chat.value!.client, messageId, "application/octet-stream"));
+  return (
+    <>
+      <button type="button" class="file" aria-disabled={action.isRunning} onClick={() => action.start(download)}>
+        <Icon name="file" />
+        <span>
+          <bdi>{visible(file.name)}</bdi>
+          <small>{sizeText(Number(file.bytes))}</small>
+        </span>
+      </button>
+      {action.status}
+    </>
   );
 }

@@ -1,12 +1,16 @@
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
+import type { Place } from "../chat/change";
+import type { Chat } from "../chat/chat";
+import { type Draft, isEmpty, joined } from "../chat/drafts";
+import { contentOf, holdFile, type LocalFile } from "../chat/local-files";
 import { plainText } from "../chat/markup";
-import type { Outgoing, Quoted } from "../chat/outbox";
+import type { Entry } from "../chat/outbox";
 import { fitted } from "../chat/picture";
-import type { Message } from "../generated/chat/v1/chat_pb";
 import { sizeText } from "./attachment";
 import { filesIn, useDroppedFiles } from "./dropped";
 import { IconButton } from "./icons";
+import { useLoad } from "./load";
 import { useMentions } from "./mentions";
 import { Name, visible } from "./text";
 
@@ -17,79 +21,96 @@ const USED_BY_INPUT_METHOD = 229;
 /** Whether Enter sends the message. On phones it starts a new line, and only the button sends. */
 const hasKeyboard = matchMedia("(pointer: fine)");
 
-/** A message that was refused. */
-export type Returned = Pick<Outgoing, "text" | "file" | "error">;
+/** Says that something is too large. The sizes are exact, because rounded sizes can be equal. */
+const tooLarge = (what: string, bytes: number, max: number) => `${what} has ${bytes.toLocaleString()} bytes, and the limit is ${max.toLocaleString()}.`;
 
-interface Props {
-  /** Key of the draft in the local storage. */
-  draftKey: string;
-  placeholder: string;
-  /** Maximum size of a text. 0 if it is unknown. */
-  textBytesMax: number;
-  replyTo?: Quoted;
-  editing?: Message;
-  returned?: Returned;
-  /** Returns the names that can be mentioned. Only for groups. */
-  members?: () => Promise<readonly string[]>;
-  send: (text: string, files: readonly File[]) => void;
-  /** Called to cancel a reply or an edit. */
-  cancel: () => void;
-  editLast: () => void;
-  typed: () => void;
+/** Moves a failed message or edit from the outbox to the draft. */
+export function returnToDraft(chat: Chat, place: Place, { key, change }: Entry) {
+  const { text, files, replyTo, edit } = chat.drafts.get(place);
+  if (change.kind === "edit") {
+    chat.drafts.update(place, { text: joined(text, edit?.text), edit: { messageId: change.messageId, text: change.text } });
+  } else if (change.kind === "post") {
+    chat.drafts.update(place, { text: joined(change.text, text), files: change.file ? [change.file, ...files] : files, replyTo: change.replyTo ?? replyTo });
+  }
+  chat.outbox.remove(key);
 }
 
-export function Composer({ draftKey, placeholder, textBytesMax, replyTo, editing, returned, members, send, cancel, editLast, typed }: Props) {
+interface Props {
+  chat: Chat;
+  place: Place;
+  /** A text that was refused. It returns to the input field if that is empty. */
+  refused?: Entry;
+  /** Called after the user has sent a new message. */
+  sent: () => void;
+  editLast: () => void;
+}
+
+/** The input field, which shows and changes the conversation's draft. */
+export function Composer({ chat, place, refused, sent, editLast }: Props) {
   const input = useRef<HTMLTextAreaElement>(null);
   const picker = useRef<HTMLInputElement>(null);
-  const [text, setText] = useState("");
-  const [files, setFiles] = useState<readonly File[]>([]);
   const [problem, setProblem] = useState("");
+  // Handlers read the draft anew, because two events can precede the next rendering.
+  const current = () => chat.drafts.get(place);
+  const update = (fields: Partial<Draft>) => chat.drafts.update(place, fields);
+  const draft = current();
+  const { edit: editing, replyTo } = draft;
+  const [text, files] = editing ? [editing.text, []] : [draft.text, draft.files];
+  const placeholder = `Message ${visible(place.name)}`;
 
   useEffect(() => {
-    setText(editing ? editing.text : (localStorage.getItem(draftKey) ?? ""));
     if (editing || replyTo || hasKeyboard.matches) input.current?.focus();
-  }, [draftKey, editing?.id, replyTo?.messageId]);
+  }, [editing?.messageId, replyTo?.messageId]);
   useLayoutEffect(() => {
     const { style, scrollHeight } = resized(input.current!);
     style.height = `${scrollHeight}px`;
   }, [text]);
-
-  const change = (next: string) => {
-    setText(next);
-    setProblem("");
-    if (editing) return;
-    if (next) localStorage.setItem(draftKey, next);
-    else localStorage.removeItem(draftKey);
-  };
   useEffect(() => {
-    if (!returned) return;
-    change([returned.text, text].filter(Boolean).join("\n"));
-    if (returned.file) setFiles([returned.file, ...files]);
-    setProblem(`Not sent: ${returned.error}`);
-  }, [returned]);
-  const mentions = useMentions(input, members, change);
+    if (!refused || !isEmpty(current())) return;
+    returnToDraft(chat, place, refused);
+    setProblem(`Not sent: ${refused.error}`);
+  }, [refused?.key]);
 
+  const change = (text: string) => {
+    update(editing ? { edit: { ...editing, text } } : { text });
+    setProblem("");
+  };
+  const cancel = () => update(editing ? { edit: undefined } : { replyTo: undefined });
+  const mentions = useMentions(chat, place, input, change);
+
+  const addFile = (file: File, originalSize?: number) => update({ files: [...current().files, { ...holdFile(file, chat.store.isPersistent), originalSize }] });
   const attach = async (chosen: readonly File[]) => {
-    const fitting: File[] = [];
-    for (const file of chosen) fitting.push(await fitted(file, FILE_BYTES_MAX).catch(() => file));
-    const [wrong] = fitting.filter(({ size }) => size === 0 || size > FILE_BYTES_MAX);
-    setFiles((before) => [...before, ...fitting.filter(({ size }) => size > 0 && size <= FILE_BYTES_MAX)]);
-    setProblem(wrong ? `${visible(wrong.name)} has ${sizeText(wrong.size)}. A file may have 1 byte to ${sizeText(FILE_BYTES_MAX)}.` : "");
+    const problems = [];
+    for (const original of chosen) {
+      const file = await fitted(original, FILE_BYTES_MAX).catch(() => original);
+      if (file.size === 0) problems.push(`${file.name} is empty.`);
+      else if (file.size > FILE_BYTES_MAX) problems.push(tooLarge(file.name, file.size, FILE_BYTES_MAX));
+      else addFile(file, file === original ? undefined : original.size);
+    }
+    setProblem(problems.join(" "));
     input.current?.focus();
   };
   const isDropping = useDroppedFiles(editing ? undefined : attach);
 
-  const textBytes = new TextEncoder().encode(text).length;
+  const [textBytes, textBytesMax] = [new TextEncoder().encode(text).length, Number(chat.details.value?.textBytesMax ?? Infinity)];
   const isTooLong = textBytesMax > 0 && textBytes > textBytesMax;
   const toFile = () => {
-    setFiles([...files, new File([text], "message.txt", { type: "text/plain" })]);
+    addFile(new File([text], "message.txt", { type: "text/plain" }));
     change("");
   };
   const submit = () => {
-    if ((!text.trim() && files.length === 0) || isTooLong) return;
-    send(text, files);
-    change("");
-    setFiles([]);
+    const { text, files: [file, ...others], replyTo, edit } = current();
+    if (isTooLong || !(edit ? edit.text.trim() : text.trim() || file)) return;
+    if (edit) {
+      chat.outbox.add(place, { kind: "edit", ...edit });
+      update({ edit: undefined });
+    } else {
+      chat.outbox.add(place, { kind: "post", text, replyTo, file });
+      for (const file of others) chat.outbox.add(place, { kind: "post", text: "", file });
+      chat.drafts.discard(place);
+      sent();
+    }
+    setProblem("");
     input.current?.focus();
   };
   const press = (event: KeyboardEvent) => {
@@ -99,8 +120,7 @@ export function Composer({ draftKey, placeholder, textBytesMax, replyTo, editing
       submit();
     } else if (event.key === "Escape" && (editing || replyTo || files.length > 0)) {
       event.stopPropagation();
-      setFiles([]);
-      cancel();
+      update(editing ? { edit: undefined } : { replyTo: undefined, files: [] });
     } else if (event.key === "ArrowUp" && text === "" && !editing) {
       event.preventDefault();
       editLast();
@@ -111,23 +131,18 @@ export function Composer({ draftKey, placeholder, textBytesMax, replyTo, editing
       {(replyTo || editing) && (
         <div class="about">
           <span>
-            {editing ? "Editing your message" : <>Replying to <b><Name of={replyTo!.from} /></b> <bdi>{visible(plainText(replyTo!.text))}</bdi></>}
+            {editing ? "Editing your message" : <>Replying to <b><Name of={replyTo!.from} /></b> <bdi>{visible(plainText(replyTo!.text)) || "A file"}</bdi></>}
           </span>
           <IconButton icon="close" label="Cancel (Esc)" onClick={cancel} />
         </div>
       )}
       {files.map((file) => (
-        <div class="about" key={file}>
-          <span>
-            <bdi>{visible(file.name)}</bdi>, {sizeText(file.size)}
-          </span>
-          <IconButton icon="close" label={`Remove ${visible(file.name)}`} onClick={() => setFiles(files.filter((other) => other !== file))} />
-        </div>
+        <Attached key={file.key} file={file} remove={() => update({ files: current().files.filter(({ key }) => key !== file.key) })} />
       ))}
-      {problem && <p class="error" role="alert">{problem}</p>}
+      {problem && <p class="error" role="alert">{visible(problem)}</p>}
       {isTooLong && (
         <p class="error" role="alert">
-          This text has {sizeText(textBytes)}, and a message may have {sizeText(textBytesMax)}.{" "}
+          {tooLarge("This text", textBytes, textBytesMax)}{" "}
           {!editing && (
             <button type="button" class="link" onClick={toFile}>
               Send it as a file
@@ -148,7 +163,7 @@ export function Composer({ draftKey, placeholder, textBytesMax, replyTo, editing
           placeholder={placeholder}
           aria-label={placeholder}
           {...mentions.field}
-          onInput={(event) => (change(event.currentTarget.value), typed(), mentions.look())}
+          onInput={(event) => (change(event.currentTarget.value), place.id && chat.contacts.type(place.id), mentions.look())}
           onKeyDown={press}
           onPaste={(event) => {
             const pasted = filesIn(event.clipboardData);
@@ -164,6 +179,21 @@ export function Composer({ draftKey, placeholder, textBytesMax, replyTo, editing
         />
       </div>
     </form>
+  );
+}
+
+/** A file of the draft. */
+function Attached({ file, remove }: { file: LocalFile; remove: () => void }) {
+  const { value: content, isDone } = useLoad([file.key], () => contentOf(file));
+  const size = sizeText(file.size) + (file.originalSize ? `, made smaller from ${sizeText(file.originalSize)}` : "");
+  return (
+    <div class="about">
+      <span>
+        <bdi>{visible(file.name)}</bdi>
+        {isDone && !content ? <small class="failed">This browser no longer has it. Please choose it again.</small> : <small>{size}</small>}
+      </span>
+      <IconButton icon="close" label={`Remove ${visible(file.name)}`} onClick={remove} />
+    </div>
   );
 }
 

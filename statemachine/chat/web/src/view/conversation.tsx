@@ -1,86 +1,82 @@
 import { useEffect, useLayoutEffect, useMemo, useState } from "preact/hooks";
 
 import { go } from "../app";
+import type { Change, Place } from "../chat/change";
 import type { Chat } from "../chat/chat";
-import type { Outgoing, Quoted } from "../chat/outbox";
+import type { Entry } from "../chat/outbox";
 import { here, typing } from "../chat/presence";
 import type { Conversation as About, Message } from "../generated/chat/v1/chat_pb";
+import { Outcome, useAction } from "./action";
 import { Avatar } from "./avatar";
-import { Composer, type Returned } from "./composer";
+import { Changes } from "./changes";
+import { Composer, returnToDraft } from "./composer";
 import { ContactDetails, GroupDetails } from "./details";
 import { IconButton } from "./icons";
+import { useLoad } from "./load";
 import type { Actions } from "./message";
 import { Messages } from "./messages";
 import { isOverlay } from "./panel";
 import { Pending } from "./pending";
+import { routeTo } from "./routes";
 import { Search } from "./search";
 import { Name, visible } from "./text";
+import { Closed, entriesAt, routeOfPlace } from "./unlisted";
 
-/** A conversation. Without `about`, there is none yet, and the first message to the account `to` creates it. */
-export function Conversation({ chat, about, to, message: linked }: { chat: Chat; about?: About; to: string; message: bigint }) {
+/** A conversation. Without `about`, there is none yet, and the first message to the account `name` creates it. */
+export function Conversation({ chat, about, name, message: linked }: { chat: Chat; about?: About; name: string; message: bigint }) {
   const id = about?.id ?? 0n;
-  const name = about?.name ?? to;
+  const place: Place = { id, name, isGroup: about?.isGroup ?? false };
   const timeline = about && chat.timeline(id);
-  const [replyTo, setReplyTo] = useState<Quoted>();
-  const [editing, setEditing] = useState<Message>();
   const [marked, setMarked] = useState<{ id: bigint }>();
   const [side, setSide] = useState<"search" | "details">();
   const [sought, setSought] = useState("");
-  const [problem, setProblem] = useState("");
   const [readUpTo, setReadUpTo] = useReadUpTo(chat, about);
+  const navigation = useAction(`Loading messages of ${name}`);
 
-  useLayoutEffect(() => {
-    if (linked) void jump(linked);
-    else void timeline?.open(about?.unread ? about.readUpTo : undefined);
-  }, [timeline, linked]);
-
-  const jump = async (message: bigint) => {
+  const show = async (message: bigint) => {
+    if (isOverlay.matches) setSide(undefined);
     if (!timeline!.messages.value.some(({ id }) => id === message)) await timeline!.loadAround(message);
     setMarked({ id: message });
-    if (isOverlay.matches) setSide(undefined);
   };
-  const cancel = () => (setReplyTo(undefined), setEditing(undefined));
-  /** Waits for a change of a message, and shows the error if it fails. */
-  const attempt = (done: Promise<unknown>) => void done.then(() => setProblem(""), (error) => setProblem(error.message));
+  const opening = useLoad([timeline, linked], async () => (linked ? show(linked) : timeline?.open(about?.unread ? about.readUpTo : undefined)));
+  const jump = (message: bigint) => navigation.start(() => show(message));
+
+  const all = chat.outbox.shown.value;
+  const [posts, changes] = useMemo(() => {
+    const entries = entriesAt(chat, routeOfPlace(chat, place));
+    return [entries.filter(({ change }) => change.kind === "post"), entries.filter(({ change }) => change.kind !== "post")];
+  }, [all, id]);
+  const queue = (change: Change) => chat.outbox.add(place, change);
+  const edit = ({ id: messageId, text }: Message) => {
+    const draft = chat.drafts.get(place);
+    if (draft.edit?.messageId === messageId || !mayDropEdit()) return;
+    // Continue from an edit that is still in the outbox.
+    const pending = changes.map(({ change }) => change).findLast((change) => change.kind === "edit" && change.messageId === messageId);
+    chat.drafts.update(place, { edit: { messageId, text: pending?.kind === "edit" ? pending.text : text } });
+  };
+  const mayDropEdit = () => {
+    const { edit } = chat.drafts.get(place);
+    const isUnchanged = !edit || timeline?.messages.value.some(({ id, text }) => id === edit.messageId && text === edit.text);
+    return isUnchanged || confirm("Discard the edit that you have begun?");
+  };
   const actions: Omit<Actions, "choose"> = {
     account: chat.account,
-    reply: ({ id: messageId, from, text }) => (cancel(), setReplyTo({ messageId, from, text: text.slice(0, 100) })),
-    edit: (message) => (cancel(), setEditing(message)),
-    react: ({ id: messageId }, reaction) => attempt(chat.execute({ case: "react", value: { messageId, reaction } }, "reacted")),
-    unsend: (message) => {
-      if (!confirm("Delete this message for everybody?")) return;
-      attempt(chat.execute({ case: "unsend", value: { messageId: message.id } }, "done"));
-    },
+    reply: ({ id: messageId, from, text }) => mayDropEdit() && chat.drafts.update(place, { edit: undefined, replyTo: { messageId, from, text: text.slice(0, 100) } }),
+    edit,
+    react: ({ id: messageId }, reaction) => queue({ kind: "react", messageId, reaction }),
+    unsend: ({ id: messageId }) => confirm("Delete this message for everybody?") && queue({ kind: "unsend", messageId }),
     jump,
   };
-  const send = (text: string, [file, ...others]: readonly File[]) => {
-    if (editing) {
-      const reopen = (error: unknown) => {
-        setEditing((now) => now ?? { ...editing, text });
-        throw error;
-      };
-      attempt(chat.execute({ case: "edit", value: { messageId: editing.id, text } }, "edited").catch(reopen));
-    } else {
-      setReadUpTo(undefined);
-      chat.outbox.add({ conversation: id, to, text, replyTo, file });
-      for (const file of others) chat.outbox.add({ conversation: id, to, text: "", file });
-    }
-    cancel();
-  };
-  const markAllRead = () => attempt(chat.execute({ case: "readUpTo", value: { conversation: id, messageId: about?.last?.id } }, "conversation"));
+  const markAllRead = () => queue({ kind: "readUpTo", messageId: about?.last?.id ?? 0n });
   const editLast = () => {
     const last = timeline?.messages.value.findLast(({ from, text, notice }) => from === chat.account && text && !notice);
-    if (last) setEditing(last);
+    if (last) edit(last);
   };
-  const members = async () => {
-    const { accounts } = await chat.client.query({ case: "listMembers", value: { conversation: id } }, "accounts");
-    return accounts.filter((name) => name !== chat.account);
-  };
-  const items = chat.outbox.items.value;
+  const takeBack = about?.isDeleted ? undefined : (entry: Entry) => returnToDraft(chat, place, entry);
+  // A refused file stays in the conversation, where the user can send it again after freeing space.
+  const refused = posts.find(({ error, session, change }) => error !== undefined && !session && change.kind === "post" && !change.file);
+  const changeList = <Changes {...{ chat, takeBack }} entries={changes} />;
   const Details = about?.isGroup ? GroupDetails : ContactDetails;
-  const outgoing = useMemo(() => items.filter((item) => (id && item.conversation === id) || (!item.conversation && item.to === to)), [items, id, to]);
-  const draftKey = `chat.draft ${chat.account} ${about?.isGroup ? `group ${id}` : name}`;
-  const { returned, takeBack } = useReturned(chat, outgoing, about?.isDeleted || editing ? undefined : draftKey, setReplyTo);
   return (
     <main class="conversation" aria-label={visible(name)}>
       <header class="bar">
@@ -97,7 +93,8 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
             <IconButton
               icon={about.isMuted ? "muted" : "bell"}
               label={about.isMuted ? "Muted: notify me again" : "Mute: notify me only of mentions"}
-              onClick={() => attempt(chat.execute({ case: "mute", value: { conversation: id, isMuted: !about.isMuted } }, "conversation"))}
+              aria-disabled={chat.outbox.isPending(place, "mute")}
+              onClick={() => queue({ kind: "mute", isMuted: !about.isMuted })}
             />
             <IconButton icon="search" label="Search in this conversation" onClick={() => setSide(side === "search" ? undefined : "search")} />
           </>
@@ -113,36 +110,25 @@ export function Conversation({ chat, about, to, message: linked }: { chat: Chat;
       <div class="body">
         <div class="column">
           {timeline ? (
-            <Messages key={String(id)} {...{ chat, timeline, outgoing, readUpTo, marked, actions, takeBack, markAllRead }} />
+            <Messages key={String(id)} {...{ chat, timeline, posts, readUpTo, marked, actions, navigation, show, takeBack, markAllRead }} status={opening.status} />
           ) : (
             <div class="history">
               <div class="messages">
-                <p class="beginning">
-                  This is the beginning of your conversation with <Name of={name} />.
-                </p>
-                <Pending {...{ chat, takeBack }} conversation={id} items={outgoing} isContinued={false} />
+                <Beginning chat={chat} name={name} />
+                <Pending {...{ chat, takeBack }} entries={posts} isContinued={false} />
               </div>
             </div>
           )}
-          {problem && (
-            <p class="error" role="alert">
-              {problem}
-            </p>
-          )}
+          {navigation.status}
+          {side !== "details" && changeList}
           {about?.isDeleted ? (
-            <p class="closed">This account has been deleted.</p>
+            <Closed {...{ chat, place }}>This account has been deleted.</Closed>
           ) : (
-            <Composer
-              placeholder={`Message ${visible(name)}`}
-              textBytesMax={Number(chat.details.value?.textBytesMax ?? 0)}
-              {...{ draftKey, replyTo, editing, returned, send, cancel, editLast }}
-              members={about?.isGroup ? members : undefined}
-              typed={() => id && chat.contacts.type(id)}
-            />
+            <Composer {...{ chat, place, refused, editLast }} sent={() => setReadUpTo(undefined)} />
           )}
         </div>
-        {side === "search" && <Search {...{ chat, sought, setSought, jump }} conversation={id} close={() => setSide(undefined)} />}
-        {side === "details" && <Details chat={chat} about={about!} close={() => setSide(undefined)} />}
+        {side === "search" && about && <Search {...{ chat, sought, setSought, jump }} conversation={id} close={() => setSide(undefined)} />}
+        {side === "details" && about && <Details {...{ chat, about, changeList }} close={() => setSide(undefined)} />}
       </div>
     </main>
   );
@@ -165,23 +151,19 @@ function useReadUpTo(chat: Chat, about: About | undefined) {
   return [readUpTo, setReadUpTo] as const;
 }
 
-/**
- * Returns refused texts to the input field. If it isn't empty, they wait until the user edits them. Without `draftKey`
- * there is no input field, or it has the text of an edited message, which isn't a draft. A refused file stays in the
- * outbox, because the input field drops its files when the user opens another conversation, for example to free space.
- */
-function useReturned(chat: Chat, outgoing: readonly Outgoing[], draftKey: string | undefined, setReplyTo: (to?: Quoted) => void) {
-  const [returned, setReturned] = useState<Returned>();
-  const takeBack = draftKey === undefined ? undefined : (item: Outgoing) => {
-    chat.outbox.remove(item.key);
-    setReplyTo(item.replyTo);
-    setReturned(item);
-  };
-  const refused = outgoing.find(({ error, file }) => error && !file);
-  useEffect(() => {
-    if (refused && takeBack && !localStorage.getItem(draftKey!)) takeBack(refused);
-  }, [refused?.key, draftKey]);
-  return { returned, takeBack };
+/** Stands above the first message to an account. If the route has the name in another case, goes to the account's route. */
+function Beginning({ chat, name }: { chat: Chat; name: string }) {
+  const { value: found, isDone, status } = useLoad([name], async () => {
+    const { accounts } = await chat.client.query({ case: "listAccounts", value: { pattern: name } }, "accounts");
+    return accounts.includes(name) ? name : accounts.find((account) => account.toLowerCase() === name.toLowerCase());
+  });
+  useLayoutEffect(() => void (found && found !== name && go(routeTo(found))), [found]);
+  if (!found) return <div class="beginning">{isDone ? <Outcome text={`Nobody here is called ${name}.`} /> : status}</div>;
+  return (
+    <p class="beginning">
+      This is the beginning of your conversation with <Name of={name} />.
+    </p>
+  );
 }
 
 /** The line below the name: who is typing, or whether the other account is online, or how many members a group has. */
@@ -189,5 +171,6 @@ function Status({ about, name }: { about?: About; name: string }) {
   const names = (about && typing.value.get(about.id)) ?? [];
   if (names.length > 0) return <p class="typing">{about?.isGroup ? `${names.slice(0, 3).map(visible).join(", ")} typing…` : "typing…"}</p>;
   if (about?.isGroup) return <p>{about.members === 1 ? "Only you" : `${about.members} members`}</p>;
+  if (about?.isDeleted) return <p>Deleted account</p>;
   return <p>{here.value.has(name) ? "Online" : "Away"}</p>;
 }

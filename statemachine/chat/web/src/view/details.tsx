@@ -1,81 +1,69 @@
-import { useEffect, useState } from "preact/hooks";
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
 
-import { go } from "../app";
+import { go, path } from "../app";
+import type { Change } from "../chat/change";
 import type { Chat } from "../chat/chat";
-import type { Accounts, Conversation } from "../generated/chat/v1/chat_pb";
+import type { Conversation } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
 import { IconButton } from "./icons";
+import { useLoad } from "./load";
 import { Panel } from "./panel";
 import { People } from "./people";
+import { parseRoute } from "./routes";
 import { SaveConversation } from "./saving";
 import { Name, visible } from "./text";
 
+interface Props {
+  chat: Chat;
+  about: Conversation;
+  /** The conversation's pending and failed changes. The panel shows them, because it may cover the conversation. */
+  changeList: ComponentChildren;
+  close: () => void;
+}
+
 /** The panel of a conversation of two. */
-export const ContactDetails = ({ chat, about, close }: { chat: Chat; about: Conversation; close: () => void }) => (
+export const ContactDetails = ({ chat, about, changeList, close }: Props) => (
   <Panel title="Conversation" close={close}>
     <SaveConversation chat={chat} about={about} />
+    {changeList}
   </Panel>
 );
 
 /** The panel with the name and the members of a group, where both can be changed. */
-export function GroupDetails({ chat, about, close }: { chat: Chat; about: Conversation; close: () => void }) {
-  const [{ accounts: members, admins }, setMembers] = useState<Pick<Accounts, "accounts" | "admins">>({ accounts: [], admins: [] });
+export function GroupDetails({ chat, about, changeList, close }: Props) {
+  const { id: conversation } = about;
+  const listMembers = () => chat.client.query({ case: "listMembers", value: { conversation } }, "accounts");
+  const { value, status } = useLoad([conversation], listMembers, { revision: chat.revisions.members.value });
+  const { accounts: members = [], admins = [] } = value ?? {};
   const [invited, invite] = useState<readonly string[]>();
-  const [name, setName] = useState(about.name);
-  const [problem, setProblem] = useState("");
-  const { id: conversation, last } = about;
-  const change = last?.notice && last.id;
-  useEffect(() => {
-    const listed = chat.client.query({ case: "listMembers", value: { conversation } }, "accounts");
-    listed.then(setMembers, (error) => setProblem(error.message));
-  }, [about.members, change, conversation]);
+  /** Undefined until the user types, so that the field follows the group's name. */
+  const [typed, setTyped] = useState<string>();
+  const name = typed ?? about.name;
 
-  const attempt = async (done: () => Promise<unknown>) => {
-    try {
-      await done();
-      setProblem("");
-    } catch (error) {
-      setProblem((error as Error).message);
-    }
+  const queue = (change: Change, done?: () => void) => chat.outbox.add(about, change, done);
+  const isPending = (kind: Change["kind"]) => chat.outbox.isPending(about, kind);
+  const remove = (account: string) => confirm(`Remove ${account} from ${about.name}?`) && queue({ kind: "removeMember", account });
+  const toggleAdmin = (account: string) => queue({ kind: "setAdmin", account, isAdmin: !admins.includes(account) });
+  const rename = () => queue({ kind: "renameGroup", name }, () => setTyped((now) => (now === name ? undefined : now)));
+  const add = () => queue({ kind: "invite", accounts: [...invited!] }, () => invite(undefined));
+  const leave = () => {
+    if (isPending("leaveGroup") || !confirm(`Leave ${about.name}? You won't see its messages any more.`)) return;
+    queue({ kind: "leaveGroup" }, () => parseRoute(path.value).id === conversation && go("/"));
   };
-  const remove = (account: string) =>
-    attempt(async () => {
-      if (!confirm(`Remove ${account} from ${about.name}?`)) return;
-      await chat.execute({ case: "removeMember", value: { conversation, account } }, "conversation");
-    });
-  const toggleAdmin = (account: string) =>
-    attempt(async () => {
-      const value = { conversation, account, isAdmin: !admins.includes(account) };
-      await chat.execute({ case: "setAdmin", value }, "conversation");
-    });
-  const rename = () => attempt(() => chat.execute({ case: "renameGroup", value: { conversation, name } }, "conversation"));
-  const add = () =>
-    attempt(async () => {
-      const value = { conversation, accounts: [...(invited ?? [])] };
-      await chat.execute({ case: "invite", value }, "conversation");
-      invite(undefined);
-    });
-  const leave = () =>
-    attempt(async () => {
-      if (!confirm(`Leave ${about.name}? You won't see its messages any more.`)) return;
-      await chat.execute({ case: "leaveGroup", value: { conversation } }, "done");
-      go("/");
-    });
   return (
     <Panel title="Group" close={close}>
-      <form class="row" onSubmit={(event) => (event.preventDefault(), void rename())}>
-        <input value={name} onInput={(event) => setName(event.currentTarget.value)} aria-label="Name of the group" maxLength={64} />
-        <button disabled={!name.trim() || name === about.name}>Rename</button>
+      <form class="row" onSubmit={(event) => (event.preventDefault(), rename())}>
+        <input value={name} onInput={(event) => setTyped(event.currentTarget.value)} aria-label="Name of the group" maxLength={64} />
+        <button disabled={!name.trim() || name === about.name} aria-disabled={isPending("renameGroup")}>
+          Rename
+        </button>
       </form>
-      {problem && (
-        <p class="error" role="alert">
-          {problem}
-        </p>
-      )}
+      {status}
       {invited ? (
         <>
           <People chat={chat} chosen={invited} choose={invite} without={members} />
-          <button type="button" class="primary" disabled={invited.length === 0} onClick={add}>
+          <button type="button" class="primary" disabled={invited.length === 0} aria-disabled={isPending("invite")} onClick={add}>
             Add to the group
           </button>
         </>
@@ -108,9 +96,10 @@ export function GroupDetails({ chat, about, close }: { chat: Chat; about: Conver
         </>
       )}
       <SaveConversation chat={chat} about={about} />
-      <button type="button" class="danger" onClick={leave}>
+      <button type="button" class="danger" aria-disabled={isPending("leaveGroup")} onClick={leave}>
         Leave the group
       </button>
+      {changeList}
     </Panel>
   );
 }

@@ -1,32 +1,38 @@
-import { useEffect, useState } from "preact/hooks";
-
-import { normalizedName } from "../account/forms";
 import { go } from "../app";
 import type { Chat } from "../chat/chat";
 import { summary } from "../chat/notices";
-import { findMessages } from "../chat/search";
+import { findAccounts, findMessages } from "../chat/search";
 import type { Conversation, Message } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
+import { type Publish, TYPING_MS, useLimit, useLoad } from "./load";
+import { routeTo } from "./routes";
 import { Found, Name } from "./text";
 import { dateOf, shortText } from "./times";
 
-/** How long to wait after a key was pressed before searching. */
-const PAUSE_MS = 250;
-/** Maximum number of conversations whose messages are searched, the newest first. */
-const CONVERSATIONS_MAX = 50;
-/** Maximum number of messages that are shown for each conversation. */
-const EACH_MAX = 3;
-const PEOPLE_MAX = 5;
+/** The limits of a search: how many conversations it reads, the newest first, and how many messages of each and people it shows. */
+const LIMITS = { conversations: 50, messages: 3, people: 5 };
 
-interface Found {
+interface Results {
   people: readonly string[];
   messages: readonly { message: Message; about: Conversation }[];
-  isSearching: boolean;
+  /** Whether a limit has left something out. */
+  isCut: boolean;
 }
 
-/** Search results below the list of conversations: accounts without one, and messages of all conversations. */
-export function FoundElsewhere({ chat, sought, close }: { chat: Chat; sought: string; close: () => void }) {
-  const { people, messages, isSearching } = useFound(chat, sought);
+interface Props {
+  chat: Chat;
+  sought: string;
+  /** The conversations that the sidebar shows for `sought`. */
+  shown: readonly Conversation[];
+  close: () => void;
+}
+
+/** Search results below the list of conversations: further accounts, and messages of all conversations. */
+export function FoundElsewhere({ chat, sought, shown, close }: Props) {
+  const [scale, more] = useLimit(sought, 1);
+  const options = { revision: `${scale} ${chat.revisions.messages.value}`, delayMs: TYPING_MS };
+  const { value, isDone, status } = useLoad<Results>([sought], (publish) => search({ chat, sought, shown }, scale ** 2, publish), options);
+  const { people = [], messages = [], isCut } = value ?? {};
   const open = (to: string) => {
     go(to);
     close();
@@ -37,12 +43,12 @@ export function FoundElsewhere({ chat, sought, close }: { chat: Chat; sought: st
       <ul>
         {people.map((name) => (
           <li key={name}>
-            <button type="button" class="entry" onClick={() => open(`/to/${encodeURIComponent(name)}`)}>
+            <button type="button" class="entry" onClick={() => open(routeTo(name))}>
               <Avatar name={name} />
               <span class="name">
                 <Name of={name} />
               </span>
-              <span class="preview">Write the first message</span>
+              <span class="preview">Write a message</span>
             </button>
           </li>
         ))}
@@ -64,43 +70,29 @@ export function FoundElsewhere({ chat, sought, close }: { chat: Chat; sought: st
           </li>
         ))}
       </ul>
-      <p class="hint" role="status">
-        {isSearching ? "Searching…" : people.length + messages.length === 0 && "Nothing else was found."}
-      </p>
+      {status}
+      {isDone && (
+        <p class="hint" role="status">
+          {isCut ? <>There may be more. {more}</> : people.length + messages.length === 0 && "Nothing else was found."}
+        </p>
+      )}
     </>
   );
 }
 
-function useFound(chat: Chat, sought: string): Found {
-  const [found, setFound] = useState<Found>({ people: [], messages: [], isSearching: true });
-  useEffect(() => {
-    let isCurrent = true;
-    const search = async () => {
-      const people = await findPeople(chat, sought);
-      let messages: Found["messages"] = [];
-      for (const about of chat.conversations.value.slice(0, CONVERSATIONS_MAX)) {
-        const before = messages;
-        for await (const found of findMessages(chat.client, about.id, sought, EACH_MAX)) {
-          if (!isCurrent) return;
-          messages = [...before, ...found.map((message) => ({ message, about }))];
-          setFound({ people, messages, isSearching: true });
-        }
-      }
-      if (isCurrent) setFound({ people, messages, isSearching: false });
-    };
-    const timer = setTimeout(() => void search().catch(() => {}), PAUSE_MS);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
-  }, [chat, sought]);
-  return found;
-}
-
-async function findPeople(chat: Chat, sought: string) {
-  const part = normalizedName(sought).replace(/[*?\s]/g, "");
-  const value = { pattern: `*${part}*`, pageSize: 50 };
-  const { accounts } = await chat.client.query({ case: "listAccounts", value }, "accounts");
-  const known = new Set(chat.conversations.value.filter(({ isGroup }) => !isGroup).map(({ name }) => name));
-  return accounts.filter((name) => name !== chat.account && !known.has(name)).slice(0, PEOPLE_MAX);
+/** Searches within `scale` times the `LIMITS`. */
+async function search({ chat, sought, shown }: Omit<Props, "close">, scale: number, publish: Publish<Results>) {
+  const known = new Set([chat.account, ...shown.filter(({ isGroup, isDeleted }) => !isGroup && !isDeleted).map(({ name }) => name)]);
+  const { names: people, isCut } = await findAccounts(chat.client, sought, LIMITS.people * scale, (name) => !known.has(name));
+  const all = chat.conversations.value;
+  const [searched, max] = [all.slice(0, LIMITS.conversations * scale), LIMITS.messages * scale];
+  let results: Results = { people, messages: [], isCut: isCut || searched.length < all.length };
+  for (const about of searched) {
+    const before = results;
+    for await (const found of findMessages(chat.client, about.id, sought, max + 1)) {
+      const messages = [...before.messages, ...found.slice(0, max).map((message) => ({ message, about }))];
+      publish((results = { people, messages, isCut: before.isCut || found.length > max }));
+    }
+  }
+  return results;
 }

@@ -38,6 +38,8 @@ interface ButtonProps {
   onClick: () => void;
   class?: string;
   disabled?: boolean;
+  /** Marks a button whose action is running. Unlike `disabled`, it keeps the focus. */
+  "aria-disabled"?: boolean;
   /** Marks the button that shows all reactions, so that the key "+" can find it. */
   "data-more"?: boolean;
 }

@@ -1,16 +1,39 @@
 import { useEffect, useState } from "preact/hooks";
 
 import { BASE } from "../address";
+import { lateOutcome } from "../app";
+import { hasStorageFailed } from "../chat/local-files";
 import { isLive } from "../net/events";
 import { watchPage } from "../net/page-version";
+import { visible } from "./text";
 
 /** How long the connection must be lost before the user is notified. A failover usually takes less time. */
 const SHOW_AFTER_MS = 1_200;
 const RELOAD_CHECK_MS = 60_000;
 const isPageOld = watchPage(BASE);
 
-/** A banner if the connection is lost, or if the servers have another version. With `isStale`, the page can't follow it. */
-export function LinkState({ isStale }: { isStale: boolean }) {
+/** The banners above the page. With `isStale`, the page can't follow the servers' version. */
+export const LinkState = ({ isStale }: { isStale: boolean }) => (
+  <div class="banners">
+    <Connection isStale={isStale} />
+    {hasStorageFailed.value && (
+      <p class="link-state lost" role="alert">
+        This browser's storage is full or blocked. What isn't sent yet may be lost if you close or reload the page.
+      </p>
+    )}
+    {lateOutcome.value && (
+      <p class="link-state" role="alert">
+        {visible(lateOutcome.value)}{" "}
+        <button type="button" onClick={() => (lateOutcome.value = "")}>
+          OK
+        </button>
+      </p>
+    )}
+  </div>
+);
+
+/** A banner if the connection is lost, or if the servers have another version. */
+function Connection({ isStale }: { isStale: boolean }) {
   const [lostSince, setLostSince] = useState(0);
   const [seconds, setSeconds] = useState(0);
   const isOld = useNewerPage();

@@ -1,10 +1,13 @@
 // Completes the names of group members after "@".
 
 import type { ComponentChildren, RefObject } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
+import type { Place } from "../chat/change";
+import type { Chat } from "../chat/chat";
 import { begunMention, EVERYONE, matchingNames } from "../chat/mentions";
 import { Avatar } from "./avatar";
+import { useLoad } from "./load";
 import { Name } from "./text";
 
 const LIST_ID = "mentions";
@@ -20,21 +23,17 @@ interface Mentions {
   press: (event: KeyboardEvent) => boolean;
 }
 
-/** Completes mentions in a text field. Without `members`, there are none. */
-export function useMentions(
-  input: RefObject<HTMLTextAreaElement | null>,
-  members: (() => Promise<readonly string[]>) | undefined,
-  change: (text: string) => void,
-): Mentions {
+/** Completes mentions in a text field. Only groups have them. */
+export function useMentions(chat: Chat, { id: conversation, isGroup }: Place, input: RefObject<HTMLTextAreaElement | null>, change: (text: string) => void): Mentions {
   const [begun, setBegun] = useState<string>();
-  const [names, setNames] = useState<readonly string[]>([]);
   const [place, setPlace] = useState(0);
   const isOpen = begun !== undefined;
-  useEffect(() => {
-    // Errors only leave out the list.
-    if (isOpen) members!().then((names) => setNames([...names, EVERYONE]), () => {});
-  }, [isOpen]);
-  if (!members) return { list: null, field: {}, look: () => {}, press: () => false };
+  const { value: names = [], status } = useLoad([isOpen], async () => {
+    if (!isOpen) return [];
+    const { accounts } = await chat.client.query({ case: "listMembers", value: { conversation } }, "accounts");
+    return [...accounts.filter((name) => name !== chat.account), EVERYONE];
+  });
+  if (!isGroup) return { list: null, field: {}, look: () => {}, press: () => false };
 
   const found = isOpen ? matchingNames(names, begun) : [];
   const look = () => {
@@ -86,5 +85,5 @@ export function useMentions(
     "aria-controls": found.length > 0 ? LIST_ID : undefined,
     "aria-activedescendant": found.length > 0 ? `${LIST_ID}-${place}` : undefined,
   };
-  return { list, field, look, press };
+  return { list: list || (isOpen && status), field, look, press };
 }

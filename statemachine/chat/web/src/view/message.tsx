@@ -90,7 +90,7 @@ export class MessageRow extends Pure<Props> {
                   <b>
                     <Name of={replyTo.from} />
                   </b>{" "}
-                  <bdi>{visible(plainText(replyTo.text))}</bdi>
+                  <bdi>{visible(plainText(replyTo.text)) || "A file"}</bdi>
                 </span>
               ) : (
                 <span>Deleted message</span>

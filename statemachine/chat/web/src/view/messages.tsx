@@ -1,15 +1,17 @@
-import { Fragment } from "preact";
+import { type ComponentChildren, Fragment } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import type { Chat } from "../chat/chat";
-import type { Outgoing } from "../chat/outbox";
+import type { Entry } from "../chat/outbox";
 import type { Timeline } from "../chat/timeline";
+import { isTraceOf } from "../chat/trace";
 import type { Message } from "../generated/chat/v1/chat_pb";
+import type { Action } from "./action";
 import { Icon } from "./icons";
 import { type Actions, MessageRow, Pure } from "./message";
 import { Pending } from "./pending";
 import { Scroller } from "./scroller";
-import { dateOf, dayText, isSameDay } from "./times";
+import { dateOf, dayText, isSameDay, today } from "./times";
 
 /** Consecutive messages of the same sender share a header if the time between two of them is shorter than this. */
 const CONTINUED_US = 5n * 60_000_000n;
@@ -17,20 +19,27 @@ const CONTINUED_US = 5n * 60_000_000n;
 interface Props {
   chat: Chat;
   timeline: Timeline;
-  outgoing: readonly Outgoing[];
+  /** The conversation's new messages in the outbox. */
+  posts: readonly Entry[];
+  /** The progress or the error of opening the timeline. */
+  status: ComponentChildren;
+  /** Loads another part of the timeline. */
+  navigation: Action;
+  /** Scrolls to a message, and highlights it. */
+  show: (id: bigint) => Promise<void>;
   /** Id of the last message above the line "New". Undefined if no message was unread. */
   readUpTo?: bigint;
   /** The message to scroll to and highlight, for example after a search. */
   marked?: { id: bigint };
   actions: Omit<Actions, "choose">;
   /** Moves a refused message back to the input field, if there is one. */
-  takeBack?: (item: Outgoing) => void;
+  takeBack?: (entry: Entry) => void;
   /** Marks the whole conversation as read, including the messages that weren't shown. */
   markAllRead: () => void;
 }
 
 /** The history of a conversation. Scrolling loads more messages. New ones don't change the scroll position. */
-export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, takeBack, markAllRead }: Props) {
+export function Messages({ chat, timeline, posts, status, navigation, show, readUpTo, marked, actions, takeBack, markAllRead }: Props) {
   const box = useRef<HTMLDivElement>(null);
   const [scroller, setScroller] = useState<Scroller>();
   const [chosen, choose] = useState<bigint>();
@@ -38,30 +47,33 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
   Object.assign(all, actions);
 
   useLayoutEffect(() => {
-    const scroller = new Scroller(box.current!, timeline, chat.account, (first, last) => chat.read(timeline.conversation, first, last));
+    const scroller = new Scroller(box.current!, timeline, chat.account, chat.reading);
     setScroller(scroller);
     return () => scroller.stop();
   }, [timeline]);
   const messages = timeline.messages.value;
-  useLayoutEffect(() => scroller?.settle(), [messages, outgoing, scroller]);
+  useLayoutEffect(() => scroller?.settle(), [messages, posts, scroller]);
   useLayoutEffect(() => {
     if (marked) document.getElementById(`m${marked.id}`)?.scrollIntoView({ block: "center" });
   }, [marked]);
 
-  const toLatest = async () => {
-    if (timeline.hasNewer.value) await timeline.loadLatest();
-    scroller?.toEnd();
+  const toLatest = () => {
+    if (!timeline.hasNewer.value) return scroller?.toEnd();
+    navigation.start(() => timeline.loadLatest().then(() => scroller?.toEnd()));
   };
-  const toFirstUnread = async (readMark: bigint) => {
-    await timeline.loadAround(readMark);
-    actions.jump(timeline.messages.value.find(({ id }) => id > readMark)?.id ?? readMark);
-  };
+  const toFirstUnread = (readMark: bigint) =>
+    navigation.start(async () => {
+      await timeline.loadAround(readMark);
+      await show(timeline.messages.value.find(({ id }) => id > readMark)?.id ?? readMark);
+    });
   // Show what the user has just sent.
-  const sent = useRef(outgoing.length);
+  const sent = useRef(posts.length);
   useEffect(() => {
-    if (outgoing.length > sent.current) void toLatest();
-    sent.current = outgoing.length;
-  }, [outgoing.length]);
+    if (posts.length > sent.current) toLatest();
+    sent.current = posts.length;
+  }, [posts.length]);
+  // The feed may have a message before its response arrives.
+  const pending = posts.filter((entry) => entry.error !== undefined || !messages.some((message) => isTraceOf(entry, message, chat.account)));
 
   const press = (event: KeyboardEvent) => {
     const row = (event.target as Element).closest(".message, .messages")!;
@@ -99,11 +111,11 @@ export function Messages({ chat, timeline, outgoing, readUpTo, marked, actions, 
         onPointerLeave={({ pointerType }) => pointerType === "mouse" && choose(undefined)}
         onFocusOut={({ relatedTarget: next }) => next && !box.current?.contains(next as Node) && choose(undefined)}
       >
-        {!timeline.isReady.value && <p class="loading">Loading…</p>}
+        {!timeline.isReady.value && <div class="loading">{status}</div>}
         {timeline.hasOlder.value && <p class="loading">Loading earlier messages…</p>}
         {timeline.isReady.value && !timeline.hasOlder.value && <p class="beginning">This is the beginning of the conversation.</p>}
-        <Rows {...{ messages, readUpTo, chosen }} marked={marked?.id} actions={all} />
-        {!timeline.hasNewer.value && <Pending {...{ chat, takeBack }} conversation={timeline.conversation} items={outgoing} isContinued={isOwnLast} />}
+        <Rows {...{ messages, readUpTo, chosen }} marked={marked?.id} today={today.value} actions={all} />
+        {!timeline.hasNewer.value && <Pending {...{ chat, takeBack }} entries={pending} isContinued={isOwnLast} />}
       </div>
       {hasSkipped && (
         <div class="skipped">
@@ -129,6 +141,8 @@ interface RowsProps {
   readUpTo?: bigint;
   chosen?: bigint;
   marked?: bigint;
+  /** Makes "Today" change at midnight. */
+  today: number;
   actions: Actions;
 }
 

@@ -51,7 +51,8 @@ export function Dialog({ title, class: more, close, children }: Props) {
       class={more}
       aria-label={title}
       onClose={close}
-      onPointerDown={({ target }) => target === dialog.current && dialog.current?.close()}
+      // The second click of a double click that has opened the dialog doesn't count.
+      onMouseDown={({ target, detail }) => target === dialog.current && detail < 2 && dialog.current?.close()}
     >
       <div>
         <header>

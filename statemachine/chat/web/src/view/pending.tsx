@@ -1,33 +1,29 @@
+import type { Post } from "../chat/change";
 import type { Chat } from "../chat/chat";
-import type { Outgoing } from "../chat/outbox";
+import type { LocalFile } from "../chat/local-files";
+import type { Entry } from "../chat/outbox";
 import { isLive } from "../net/events";
 import { sizeText } from "./attachment";
 import { Avatar } from "./avatar";
+import { Failure } from "./changes";
 import { Icon } from "./icons";
 import { Name, Text, visible } from "./text";
 
 interface Props {
   chat: Chat;
-  /** Id of the conversation. 0 if it has no messages yet. */
-  conversation: bigint;
-  items: readonly Outgoing[];
+  entries: readonly Entry[];
   /** Whether the message before them has the same sender. Then the first one has no header. */
   isContinued: boolean;
   /** Moves a message back to the input field, if there is one. */
-  takeBack?: (item: Outgoing) => void;
+  takeBack?: (entry: Entry) => void;
 }
 
-/** The messages of a conversation that aren't acknowledged yet. */
-export const Pending = ({ chat, conversation, items, isContinued, takeBack }: Props) => (
-  <>
-    {items.map((item, place) => (
-      <Row key={item.key} {...{ chat, conversation, item, takeBack }} isContinued={isContinued || place > 0} />
-    ))}
-  </>
-);
+/** The new messages of a conversation that aren't acknowledged yet. */
+export const Pending = ({ chat, entries, isContinued, takeBack }: Props) =>
+  entries.map((entry, index) => <Row key={entry.key} {...{ chat, entry, takeBack }} isContinued={isContinued || index > 0} />);
 
-function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "items"> & { item: Outgoing }) {
-  const { file, error } = item;
+function Row({ chat, entry, isContinued, takeBack }: Omit<Props, "entries"> & { entry: Entry }) {
+  const [{ text, file }, { error }] = [entry.change as Post, entry];
   return (
     <article class={`message pending ${isContinued ? "continued" : ""}`}>
       {isContinued ? (
@@ -46,24 +42,9 @@ function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "i
             <Icon name="clock" />
           </header>
         )}
-        {item.text && <Text of={item.text} />}
-        {file && <Upload chat={chat} item={item} file={file} />}
-        {error && (
-          <p class="error" role="alert">
-            Not sent: {error}{" "}
-            <button type="button" class="link" onClick={() => chat.outbox.retry(item.key, conversation)}>
-              Try again
-            </button>{" "}
-            {takeBack && (
-              <button type="button" class="link" onClick={() => takeBack(item)}>
-                Edit
-              </button>
-            )}{" "}
-            <button type="button" class="link" onClick={() => chat.outbox.remove(item.key)}>
-              Remove
-            </button>
-          </p>
-        )}
+        {text && <Text of={text} />}
+        {file && <Upload {...{ chat, entry, file }} />}
+        {error !== undefined && <Failure {...{ chat, entry, takeBack }} />}
         {!error && !isLive.value && <small>Waiting for the connection</small>}
       </div>
     </article>
@@ -71,19 +52,21 @@ function Row({ chat, conversation, item, isContinued, takeBack }: Omit<Props, "i
 }
 
 /** Shows a file, and unless it was refused, how much of it has been uploaded. */
-function Upload({ chat, item, file }: { chat: Chat; item: Outgoing; file: File }) {
+function Upload({ chat, entry, file }: { chat: Chat; entry: Entry; file: LocalFile }) {
   const { key, bytes } = chat.outbox.upload.value;
-  const uploaded = key === item.key ? bytes : 0;
+  const uploaded = key === entry.key ? bytes : 0;
+  // After the last part, or in an earlier session, the message may have been sent already.
+  const canCancel = key === entry.key ? uploaded < file.size : entry.session === undefined;
   return (
     <div class="upload">
       <Icon name="file" />
       <span>
         <bdi>{visible(file.name)}</bdi>
-        {!item.error && <progress max={file.size} value={uploaded} aria-label="Uploaded" />}
-        <small>{item.error ? sizeText(file.size) : `${sizeText(uploaded)} of ${sizeText(file.size)}`}</small>
+        {!entry.error && <progress max={file.size} value={uploaded} aria-label="Uploaded" />}
+        <small hidden={file.size === 0}>{entry.error ? sizeText(file.size) : `${sizeText(uploaded)} of ${sizeText(file.size)}`}</small>
       </span>
-      {!item.error && uploaded < file.size && (
-        <button type="button" onClick={() => chat.outbox.remove(item.key)}>
+      {!entry.error && canCancel && (
+        <button type="button" onClick={() => chat.outbox.remove(entry.key)}>
           Cancel
         </button>
       )}

@@ -1,9 +1,12 @@
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import type { Chat } from "../chat/chat";
-import { normalizedName } from "../account/forms";
+import { findAccounts } from "../chat/search";
 import { Avatar } from "./avatar";
+import { useLimit, useLoad } from "./load";
 import { Name, visible } from "./text";
+
+const PAGE = 50;
 
 interface Props {
   chat: Chat;
@@ -16,19 +19,12 @@ interface Props {
 /** A list to search accounts by name, and to choose some of them. */
 export function People({ chat, chosen, choose, without }: Props) {
   const [typed, setTyped] = useState("");
-  const [found, setFound] = useState<readonly string[]>([]);
-  useEffect(() => {
-    let isCurrent = true;
-    const name = normalizedName(typed.trim()).replace(/[*?\s]/g, "");
-    const value = { pattern: name ? `*${name}*` : "", pageSize: 50 };
-    chat.client.query({ case: "listAccounts", value }, "accounts").then(
-      ({ accounts }) => isCurrent && setFound(accounts),
-      () => {},
-    );
-    return () => void (isCurrent = false);
-  }, [typed]);
+  const sought = typed.trim();
+  const [limit, more] = useLimit(sought, PAGE);
+  const find = () => findAccounts(chat.client, sought, limit, (name) => !without.includes(name));
+  const { value: found, isDone, status } = useLoad([sought], find, { revision: limit });
   const toggle = (name: string) => choose(chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name]);
-  const shown = [...new Set([...chosen, ...found])].filter((name) => !without.includes(name));
+  const shown = [...new Set([...chosen, ...(found?.names ?? [])])].filter((name) => !without.includes(name));
   return (
     <>
       <input type="search" value={typed} onInput={(event) => setTyped(event.currentTarget.value)} placeholder="Find people by name" aria-label="Find people by name" autofocus />
@@ -42,8 +38,14 @@ export function People({ chat, chosen, choose, without }: Props) {
             </label>
           </li>
         ))}
-        {shown.length === 0 && <li class="hint">Nobody here is called {visible(typed) || "anything yet"}.</li>}
+        {found?.isCut && (
+          <li class="hint">
+            These are the first {found.names.length} names. {more}
+          </li>
+        )}
       </ul>
+      {status}
+      {isDone && found?.names.length === 0 && <p class="hint">{sought ? `Nobody else here is called ${visible(sought)}.` : "There is nobody else to choose."}</p>}
     </>
   );
 }

@@ -1,81 +1,80 @@
-// Creates recovery codes, and shows each one once.
-
-import { useState } from "preact/hooks";
+// Creates recovery codes. The sidebar and the settings share one action and one code, so only the valid code is shown.
 
 import { setRecoveryCode } from "../account/password";
-import { recoveryOffer } from "../app";
+import { chat as openChat, recoveryCode, recoveryOffer } from "../app";
 import type { Chat } from "../chat/chat";
+import { submitting, useAction } from "./action";
+import { AccountName, PasswordField } from "./password";
 
-/** Offers a recovery code to somebody who has just created an account, or used up a code. */
-export function RecoveryOffer() {
-  const [code, setCode] = useState("");
-  const [problem, setProblem] = useState("");
-  if (!recoveryOffer.value) return null;
-  const { isUsedUp, create } = recoveryOffer.value;
-  const close = () => (recoveryOffer.value = undefined);
-  const show = () => create().then(setCode, (error: Error) => setProblem(error.message));
+const ACTION = "Recovery code";
+
+async function createCode(chat: Chat, password: string) {
+  const code = await setRecoveryCode(chat.client, chat.account, password);
+  if (openChat.value === chat) [recoveryCode.value, recoveryOffer.value] = [code, undefined];
+}
+
+const RecoveryCode = () => (
+  <>
+    <p class="recovery-code" role="status">
+      <code>{recoveryCode.value}</code>
+      <small>Write it down and keep it in a safe place. It works once, and isn't shown again.</small>
+    </p>
+    <button type="button" onClick={() => (recoveryCode.value = "")}>
+      I have written it down
+    </button>
+  </>
+);
+
+/** Offers a recovery code to somebody who has just created an account, or used up a code. Shows a new code. */
+export function RecoveryOffer({ chat }: { chat: Chat }) {
+  const action = useAction(ACTION);
+  const offer = recoveryOffer.value;
+  if (!offer && !recoveryCode.value) return null;
   return (
     <section class="offer" aria-label="Recovery code">
-      {code ? (
-        <RecoveryCode code={code} />
+      {offer ? (
+        <>
+          <p>
+            {offer.isUsedUp
+              ? "Your recovery code is used up. Make a new one, in case you forget your password again."
+              : "If you forget your password, only a recovery code lets you in again."}
+          </p>
+          <div class="row">
+            <button type="button" class="primary" aria-disabled={action.isRunning} onClick={() => action.start(() => createCode(chat, offer.password))}>
+              {offer.isUsedUp ? "Make a new code" : "Show my code"}
+            </button>
+            <button type="button" onClick={() => (recoveryOffer.value = undefined)}>
+              Not now
+            </button>
+          </div>
+          {action.status}
+        </>
       ) : (
-        <p>
-          {isUsedUp
-            ? "Your recovery code is used up. Make a new one, in case you forget your password again."
-            : "If you forget your password, only a recovery code lets you in again."}
-        </p>
+        <RecoveryCode />
       )}
-      {problem && (
-        <p class="error" role="alert">
-          {problem}
-        </p>
-      )}
-      <div class="row">
-        {!code && (
-          <button type="button" class="primary" onClick={show}>
-            {isUsedUp ? "Make a new code" : "Show my code"}
-          </button>
-        )}
-        <button type="button" onClick={close}>
-          {code ? "I have written it down" : "Not now"}
-        </button>
-      </div>
     </section>
   );
 }
 
-const RecoveryCode = ({ code }: { code: string }) => (
-  <p class="recovery-code" role="status">
-    <code>{code}</code>
-    <small>Write it down and keep it in a safe place. It works once, and isn't shown again.</small>
-  </p>
-);
-
-/** Tells password managers to which account a password belongs. */
-export const AccountName = ({ of }: { of: string }) => <input name="account" value={of} autocomplete="username" hidden readOnly />;
-
-/** The form that creates a recovery code, or replaces the old one. */
-export function RecoveryForm({ chat, hasCode, attempt }: { chat: Chat; hasCode: boolean; attempt: (done: () => Promise<void>) => Promise<void> }) {
-  const [code, setCode] = useState("");
-  const submit = (event: SubmitEvent) => {
-    event.preventDefault();
-    const password = new FormData(event.target as HTMLFormElement).get("password") as string;
-    void attempt(async () => setCode(await setRecoveryCode(chat.client, chat.account, password)));
-  };
+/** The form that creates a recovery code, or replaces the old one. Calls `changed` afterwards. */
+export function RecoveryForm({ chat, changed }: { chat: Chat; changed: () => void }) {
+  const action = useAction(ACTION);
+  const details = chat.details.value;
   return (
     <details>
       <summary>Recovery code</summary>
       <p class="hint">
         If you forget your password, this code lets you set a new one.{" "}
-        {hasCode ? "You have one; a new one replaces it." : "You have none yet."}
+        {details && !recoveryCode.value && (details.hasRecoveryKey ? "You have one; a new one replaces it." : "You have none yet.")}
       </p>
-      {code ? (
-        <RecoveryCode code={code} />
+      {recoveryCode.value ? (
+        <RecoveryCode />
       ) : (
-        <form onSubmit={submit}>
+        <form onSubmit={submitting(action, (field) => createCode(chat, field("password")).then(changed))}>
           <AccountName of={chat.account} />
-          <input type="password" name="password" required placeholder="Password" aria-label="Password" autocomplete="current-password" />
-          <button>Make a code</button>
+          <PasswordField label="Password" />
+          <button aria-disabled={action.isRunning}>Make a code</button>
+          {action.status}
         </form>
       )}
     </details>

@@ -3,6 +3,7 @@
 import { signal } from "@preact/signals";
 
 import { pause } from "../net/nodes";
+import type { Reading, Viewport } from "../chat/reading";
 import type { Timeline } from "../chat/timeline";
 
 /** Distance to the first or last loaded message, in pixels, at which more messages are loaded. */
@@ -36,8 +37,7 @@ export class Scroller {
     private readonly timeline: Timeline,
     /** Name of the reader. */
     private readonly account: string,
-    /** Called with the first and the last visible message. */
-    private readonly seen: (first: bigint, last: bigint) => void,
+    private readonly reading: Reading,
   ) {
     box.addEventListener("scroll", this.#scrolled, { passive: true });
     addEventListener("focus", this.#scrolled);
@@ -98,23 +98,33 @@ export class Scroller {
     const below = box.scrollHeight - box.scrollTop - box.clientHeight;
     timeline.isFollowing = below < AT_END && !timeline.hasNewer.value;
     this.isAway.value = !timeline.isFollowing && below > box.clientHeight / 2;
-    const { top, bottom } = box.getBoundingClientRect();
-    const first = this.#messageAt(top);
+    const first = this.#messageAt(box.getBoundingClientRect().top);
     this.#anchor = first && { element: first, top: first.getBoundingClientRect().top };
     timeline.firstVisible = idOf(first);
-    const last = timeline.isFollowing ? (timeline.messages.value.at(-1)?.id ?? 0n) : idOf(this.#messageAt(bottom - READ));
     clearTimeout(this.#coveredTimer);
     if (this.#isCovered()) this.#coveredTimer = setTimeout(this.#scrolled, COVERED_POLL_MS);
-    // If only unacknowledged messages are visible, the range is empty.
-    else if (document.hasFocus()) this.seen(timeline.firstVisible || last + 1n, last);
+    this.reading.look(this.#measure);
     void this.#loadMore(below);
   };
 
-  /** Whether another element, such as a panel or a dialog, lies over the middle of the messages. */
+  #measure = (): Viewport | undefined => {
+    const { box, timeline } = this;
+    if (!box.isConnected || !timeline.isReady.value || timeline.isOpening) return undefined;
+    const { top, bottom } = box.getBoundingClientRect();
+    // Messages in the outbox have no id. They are below all others, so the window then ends with the last rendered id.
+    const last = idOf(this.#messageAt(bottom - READ)) || idOf([...box.querySelectorAll(".message:not(.pending)")].at(-1));
+    const first = idOf(this.#messageAt(top)) || last + 1n;
+    return { timeline, first, last, isCovered: this.#isCovered(), hasFocus: document.hasFocus() && !document.hidden };
+  };
+
+  /** Whether a dialog is open, or another element, such as a panel, lies over the middle of the messages. */
   #isCovered(): boolean {
+    if (!this.box.isConnected) return false;
+    // The dialog of an enlarged picture is inside `box`.
+    if (document.querySelector("dialog[open]")) return true;
     const { left, top, width, height } = this.box.getBoundingClientRect();
     const front = document.elementFromPoint(left + width / 2, top + height / 2);
-    return this.box.isConnected && front !== null && !this.box.contains(front);
+    return front !== null && !this.box.contains(front);
   }
 
   /** Loads more messages if the first or last loaded one is near, and repeats that until neither is. */

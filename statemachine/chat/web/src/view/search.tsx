@@ -1,16 +1,15 @@
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useRef } from "preact/hooks";
 
 import type { Chat } from "../chat/chat";
 import { summary } from "../chat/notices";
 import { findMessages } from "../chat/search";
 import type { Message } from "../generated/chat/v1/chat_pb";
+import { type Publish, TYPING_MS, useLimit, useLoad } from "./load";
 import { Panel } from "./panel";
 import { Found, Name } from "./text";
 import { dateOf, shortText } from "./times";
 
-/** How long to wait after a key was pressed before searching. */
-const PAUSE_MS = 250;
-const RESULTS_MAX = 100;
+const PAGE = 100;
 
 interface Props {
   chat: Chat;
@@ -24,35 +23,27 @@ interface Props {
 /** The panel that searches the messages of a conversation, the newest first. */
 export function Search({ chat, conversation, sought: text, setSought, jump, close }: Props) {
   const input = useRef<HTMLInputElement>(null);
-  const [found, setFound] = useState<readonly Message[]>([]);
-  const [isSearching, setSearching] = useState(false);
-
   useEffect(() => input.current?.select(), []);
-  useEffect(() => {
-    setFound([]);
-    setSearching(text !== "");
-    if (!text) return;
-    let isCurrent = true;
-    const search = async () => {
-      for await (const found of findMessages(chat.client, conversation, text, RESULTS_MAX)) {
-        if (!isCurrent) return;
-        setFound(found);
-      }
-      setSearching(false);
-    };
-    const timer = setTimeout(() => void search().catch(() => setSearching(false)), PAUSE_MS);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
-  }, [text, conversation]);
+  const words = text.trim();
+  const [limit, more] = useLimit(words, PAGE);
+  const search = async (publish: Publish<readonly Message[]>) => {
+    let found: readonly Message[] = [];
+    // One more than the limit shows whether the list is cut.
+    if (words) for await (found of findMessages(chat.client, conversation, words, limit + 1)) publish(found);
+    return found;
+  };
+  const { value: all = [], isDone, status } = useLoad([words, conversation], search, { revision: `${limit} ${chat.revisions.messages.value}`, delayMs: TYPING_MS });
+  const [found, isCut] = [all.slice(0, limit), all.length > limit];
 
   return (
     <Panel title="Search" close={close}>
       <input ref={input} type="search" value={text} onInput={(event) => setSought(event.currentTarget.value)} placeholder="Find messages" aria-label="Find messages" />
-      <p class="hint" role="status">
-        {isSearching ? "Searching…" : text && (found.length === 0 ? "No message has this text." : `${found.length} found`)}
-      </p>
+      {words && status}
+      {words && isDone && (
+        <p class="hint" role="status">
+          {found.length === 0 ? "No message has this text." : `${isCut ? "More than " : ""}${found.length} found`}
+        </p>
+      )}
       <ul class="results">
         {found.map((message) => (
           <li key={String(message.id)}>
@@ -68,6 +59,7 @@ export function Search({ chat, conversation, sought: text, setSought, jump, clos
           </li>
         ))}
       </ul>
+      {isCut && more}
     </Panel>
   );
 }

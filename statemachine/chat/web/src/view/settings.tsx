@@ -1,55 +1,39 @@
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import { changePassword } from "../account/password";
-import { forgetLogin } from "../account/stored";
-import { leave, LOGIN } from "../app";
+import { deleteAccount, leave, LOGIN, logOut, recoveryCode, recoveryOffer } from "../app";
 import type { Chat } from "../chat/chat";
-import { pause } from "../net/nodes";
+import { OutcomeUnknown } from "../chat/client";
 import { canNotify, isAllowed } from "../notifications";
-import type { LoginInfo } from "../generated/chat/v1/chat_pb";
+import { submitting, useAction } from "./action";
 import { sizeText } from "./attachment";
+import { useLoad } from "./load";
 import { Dialog } from "./panel";
-import { AccountName, RecoveryForm } from "./recovery";
+import { AccountName, NewPassword, newPassword, PasswordField } from "./password";
+import { RecoveryForm } from "./recovery";
 import { Name, visible } from "./text";
 import { dateOf, shortText } from "./times";
 
-/** How long logging out waits for the servers. Without an answer, only this browser forgets the login. */
-const LOGOUT_MS = 3_000;
-
-/** Runs the action of a form or button, and shows the text that it returns, or its error. */
-type Attempt = (done: () => Promise<string | void>) => Promise<void>;
-type Part = { chat: Chat; attempt: Attempt };
+/** `changed` loads the account's details again. */
+type Part = { chat: Chat; changed: () => void };
 
 export function Settings({ chat, close }: { chat: Chat; close: () => void }) {
   const details = chat.details.value;
-  const [notice, setNotice] = useState({ text: "", isError: false });
-  const attempt: Attempt = async (done) => {
-    try {
-      setNotice({ text: (await done()) ?? "", isError: false });
-      await chat.loadDetails();
-    } catch (error) {
-      setNotice({ text: (error as Error).message, isError: true });
-    }
-  };
-  useEffect(() => void attempt(async () => {}), []);
-  const parts = { chat, attempt };
-  const logOut = async () => {
-    forgetLogin(chat.account);
-    await Promise.race([chat.logOut().catch(() => {}), pause(LOGOUT_MS)]);
-    leave();
+  const { status, reload } = useLoad([chat], () => chat.loadDetails());
+  const parts = { chat, changed: reload };
+  const leaving = useAction("Logging out");
+  const confirmAndLogOut = async () => {
+    const hasUnsent = chat.outbox.shown.value.length + chat.drafts.places().length > 0;
+    if (!hasUnsent || confirm("Log out, and discard your drafts and what isn't sent yet?")) await logOut(chat);
   };
   return (
     <Dialog title={visible(chat.account)} close={close}>
-      {notice.text && (
-        <p class={notice.isError ? "error" : "success"} role="alert">
-          {notice.text}
-        </p>
-      )}
-      <Notifications chat={chat} />
-      <Logins {...parts} logins={details?.logins ?? []} />
+      {status}
+      <Notifications {...parts} />
+      <Logins {...parts} />
       <Password {...parts} />
-      <RecoveryForm {...parts} hasCode={details?.hasRecoveryKey ?? false} />
-      <Deletion {...parts} />
+      <RecoveryForm {...parts} />
+      <Deletion chat={chat} />
       {details && details.fileBytesMax > 0n && (
         <p class="hint">
           The files on this server take {sizeText(Number(details.fileBytes))} of {sizeText(Number(details.fileBytesMax))}.
@@ -71,34 +55,42 @@ export function Settings({ chat, close }: { chat: Chat; close: () => void }) {
         </dl>
       </details>
       <div class="row">
-        <button type="button" onClick={() => leave("", LOGIN)}>
+        <button type="button" disabled={leaving.isRunning} onClick={() => leave("", LOGIN)}>
           Switch account
         </button>
-        <button type="button" onClick={logOut}>
+        <button type="button" aria-disabled={leaving.isRunning} onClick={() => leaving.start(confirmAndLogOut)}>
           Log out
         </button>
       </div>
+      {leaving.status}
     </Dialog>
   );
 }
 
-function Notifications({ chat }: { chat: Chat }) {
+function Notifications({ chat, changed }: Part) {
+  const action = useAction("Notifications");
   const [isOn, setOn] = useState(isAllowed());
   if (!canNotify()) return <p class="hint">Browsers allow notifications only where the chat is reached by https.</p>;
   const isPushed = chat.details.value?.webPushEndpoint;
   if (isOn) return <p class="hint">You are notified of new messages{isPushed ? ", even if this page is closed" : " while this page is open"}.</p>;
   const allow = async () => {
-    setOn((await Notification.requestPermission()) === "granted");
-    await chat.loadDetails(); // The page subscribes with them.
+    if ((await Notification.requestPermission()) !== "granted") throw new Error("This browser doesn't allow notifications. You can change that in its settings for this site.");
+    setOn(true);
+    changed(); // The page subscribes when it has loaded the details.
   };
   return (
-    <button type="button" onClick={allow}>
-      Notify me of new messages
-    </button>
+    <>
+      <button type="button" aria-disabled={action.isRunning} onClick={() => action.start(allow)}>
+        Notify me of new messages
+      </button>
+      {action.status}
+    </>
   );
 }
 
-function Logins({ chat, attempt, logins }: Part & { logins: readonly LoginInfo[] }) {
+function Logins({ chat, changed }: Part) {
+  const action = useAction("Logging out another device");
+  const logins = chat.details.value?.logins ?? [];
   return (
     <details>
       <summary>Where you are logged in</summary>
@@ -110,58 +102,52 @@ function Logins({ chat, attempt, logins }: Part & { logins: readonly LoginInfo[]
               <small>{isThis ? "This browser" : lastLoginUs > 0n && `Last used: ${shortText(dateOf(lastLoginUs))}`}</small>
             </span>
             {!isThis && (
-              <button type="button" onClick={() => attempt(() => chat.endLogin(id))}>
+              <button type="button" aria-disabled={action.isRunning} onClick={() => action.start(() => chat.endLogin(id).finally(changed))}>
                 Log out
               </button>
             )}
           </li>
         ))}
       </ul>
+      {action.status}
     </details>
   );
 }
 
-const fieldsOf = (event: SubmitEvent) => {
-  event.preventDefault();
-  const form = event.target as HTMLFormElement;
-  const fields = new FormData(form);
-  form.reset();
-  return (name: string) => (fields.get(name) as string | null) ?? "";
-};
-
-function Password({ chat, attempt }: Part) {
-  const submit = (event: SubmitEvent) => {
-    const field = fieldsOf(event);
-    void attempt(async () => {
-      await changePassword(chat.client, chat.account, field("old"), field("new"));
-      return "The password is changed, and your other devices are logged out. Make a new recovery code below.";
+function Password({ chat, changed }: Part) {
+  const action = useAction("Changing the password");
+  // A new password ends the recovery code, and the offer of a code has the old password.
+  const dropCode = () => ([recoveryCode.value, recoveryOffer.value] = ["", undefined]);
+  const submit = submitting(action, async (field) => {
+    await changePassword(chat.client, chat.account, field("old"), newPassword(field)).catch((error) => {
+      if (error instanceof OutcomeUnknown) dropCode();
+      throw error;
     });
-  };
+    dropCode();
+    changed();
+    return "The password is changed, and your other devices are logged out. Make a new recovery code.";
+  });
   return (
     <details>
       <summary>Change the password</summary>
       <form onSubmit={submit}>
         <AccountName of={chat.account} />
-        <input type="password" name="old" required placeholder="Old password" aria-label="Old password" autocomplete="current-password" />
-        <input type="password" name="new" required placeholder="New password" aria-label="New password" autocomplete="new-password" />
+        <PasswordField label="Old password" name="old" />
+        <NewPassword label="New password" />
         <p class="hint">A new password logs out all your other devices, and ends your recovery code.</p>
-        <button>Change</button>
+        <button aria-disabled={action.isRunning}>Change</button>
+        {action.status}
       </form>
     </details>
   );
 }
 
-function Deletion({ chat, attempt }: Part) {
-  const submit = (event: SubmitEvent) => {
-    const field = fieldsOf(event);
-    void attempt(async () => {
-      if (field("name") !== chat.account) return "The name is another one. Nothing was deleted.";
-      const kind = field("messages") === "on" ? "eraseAccount" : "deleteAccount";
-      await chat.client.execute({ case: kind, value: {} }, "accountDeleted");
-      forgetLogin(chat.account);
-      leave("Your account is deleted.");
-    });
-  };
+function Deletion({ chat }: { chat: Chat }) {
+  const action = useAction("Deleting the account");
+  const submit = submitting(action, async (field) => {
+    if (field("name") !== chat.account) throw new Error("That isn't your name. Nothing was deleted.");
+    await deleteAccount(chat, field("messages") === "on");
+  });
   return (
     <details>
       <summary>Delete the account</summary>
@@ -174,7 +160,10 @@ function Deletion({ chat, attempt }: Part) {
           <input type="checkbox" name="messages" /> Also delete all messages that I have sent
         </label>
         <input name="name" required placeholder="Your name, to be sure" aria-label="Your name, to be sure" autocomplete="off" />
-        <button class="danger">Delete my account</button>
+        <button class="danger" aria-disabled={action.isRunning}>
+          Delete my account
+        </button>
+        {action.status}
       </form>
     </details>
   );

@@ -2,11 +2,13 @@ import { useEffect, useRef, useState } from "preact/hooks";
 
 import { urlOf } from "../address";
 import { go, path } from "../app";
+import { NOWHERE } from "../chat/change";
 import type { Chat } from "../chat/chat";
 import { typing } from "../chat/presence";
 import { summary } from "../chat/notices";
 import type { Conversation } from "../generated/chat/v1/chat_pb";
 import { Avatar } from "./avatar";
+import { Changes } from "./changes";
 import { FoundElsewhere } from "./found";
 import { Icon, IconButton } from "./icons";
 import { RecoveryOffer } from "./recovery";
@@ -14,6 +16,7 @@ import { Settings } from "./settings";
 import { isStartingChat, StartChat } from "./start-chat";
 import { Name, visible } from "./text";
 import { dateOf, shortText } from "./times";
+import { entriesAt, routeOfPlace, UnlistedRows } from "./unlisted";
 
 /** All conversations, the one with the newest message first. */
 export function Sidebar({ chat }: { chat: Chat }) {
@@ -23,6 +26,7 @@ export function Sidebar({ chat }: { chat: Chat }) {
   const all = chat.conversations.value;
   const sought = filter.trim().toLocaleLowerCase();
   const shown = sought ? all.filter(({ name }) => name.toLocaleLowerCase().includes(sought)) : all;
+  const failed = new Set(chat.outbox.shown.value.filter(({ error }) => error !== undefined).map(({ place }) => routeOfPlace(chat, place)));
 
   useEffect(() => {
     const press = (event: KeyboardEvent) => {
@@ -58,24 +62,26 @@ export function Sidebar({ chat }: { chat: Chat }) {
       <form class="filter" onSubmit={open}>
         <input ref={search} type="search" value={filter} onInput={(event) => setFilter(event.currentTarget.value)} placeholder="Search" aria-label="Search people, groups and messages" onKeyDown={(event) => event.key === "Escape" && setFilter("")} />
       </form>
-      <RecoveryOffer />
-      {chat.isReady.value && all.length === 0 && !sought ? (
-        <div class="empty">
-          <p>No conversations yet.</p>
-          <button type="button" class="primary only-narrow" onClick={() => (isStartingChat.value = true)}>
-            Write to somebody
-          </button>
-        </div>
-      ) : (
-        <div class="list">
-          <ul>
-            {shown.map((about) => (
-              <Row key={String(about.id)} about={about} account={chat.account} />
-            ))}
-          </ul>
-          {sought && <FoundElsewhere chat={chat} sought={filter.trim()} close={() => setFilter("")} />}
-        </div>
-      )}
+      <RecoveryOffer chat={chat} />
+      <div class="list">
+        <ul>
+          {!sought && <UnlistedRows chat={chat} />}
+          {shown.map((about) => (
+            <Row key={String(about.id)} about={about} account={chat.account} hasFailure={failed.has(`/c/${about.id}`)} />
+          ))}
+        </ul>
+        {!chat.isReady.value && <p class="hint only-narrow">Loading…</p>}
+        {chat.isReady.value && sought && <FoundElsewhere {...{ chat, shown }} sought={filter.trim()} close={() => setFilter("")} />}
+        {chat.isReady.value && all.length === 0 && !sought && (
+          <div class="empty">
+            <p>No conversations yet.</p>
+            <button type="button" class="primary only-narrow" onClick={() => (isStartingChat.value = true)}>
+              Write to somebody
+            </button>
+          </div>
+        )}
+      </div>
+      {!isStartingChat.value && <Changes chat={chat} entries={entriesAt(chat, undefined)} />}
       {!sought && all.some(({ unread }) => unread > 0) && <MarkAllRead chat={chat} />}
       {isStartingChat.value && <StartChat chat={chat} />}
       {showsSettings && <Settings chat={chat} close={() => showSettings(false)} />}
@@ -83,26 +89,20 @@ export function Sidebar({ chat }: { chat: Chat }) {
   );
 }
 
-/** The button that marks all conversations as read. It is below the list, so that no entry moves when it appears. */
-function MarkAllRead({ chat }: { chat: Chat }) {
-  const [problem, setProblem] = useState("");
-  const mark = () => chat.markAllRead().then(() => setProblem(""), (error: Error) => setProblem(error.message));
-  return (
-    <footer>
-      {problem && (
-        <p class="error" role="alert">
-          {problem}
-        </p>
-      )}
-      <button type="button" class="link" onClick={mark}>
-        Mark all as read
-      </button>
-    </footer>
-  );
-}
+/**
+ * The button that marks all conversations as read, up to the newest message that the page knows. It is below the list,
+ * so that no entry moves when it appears.
+ */
+const MarkAllRead = ({ chat }: { chat: Chat }) => (
+  <footer>
+    <button type="button" class="link" aria-disabled={chat.outbox.isPending(NOWHERE, "readMany")} onClick={() => chat.outbox.add(NOWHERE, { kind: "readMany", allUpTo: chat.newest.value })}>
+      Mark all as read
+    </button>
+  </footer>
+);
 
-function Row({ about, account }: { about: Conversation; account: string }) {
-  const { id, name, isGroup, unread, mentions, isMuted, last } = about;
+function Row({ about, account, hasFailure }: { about: Conversation; account: string; hasFailure: boolean }) {
+  const { id, name, isGroup, isDeleted, unread, mentions, isMuted, last } = about;
   const to = `/c/${id}`;
   const isOpen = path.value === to || path.value.startsWith(`${to}/`);
   const isTyping = (typing.value.get(id)?.length ?? 0) > 0;
@@ -119,13 +119,13 @@ function Row({ about, account }: { about: Conversation; account: string }) {
           go(to);
         }}
       >
-        <Avatar name={name} isGroup={isGroup} showsPresence={!isGroup} />
-        <span class="name">
+        <Avatar name={name} isGroup={isGroup} showsPresence={!isGroup && !isDeleted} />
+        <span class={isDeleted ? "name deleted" : "name"}>
           <Name of={name} /> {isMuted && <Icon name="muted" />}
         </span>
         {last && <time>{shortText(dateOf(last.timeUs))}</time>}
         <span class="preview">
-          {isTyping ? <em>typing…</em> : last && <bdi>{sender + visible(summary(last, account))}</bdi>}
+          {hasFailure ? <span class="failed">Something wasn't sent</span> : isTyping ? <em>typing…</em> : last && <bdi>{sender + visible(summary(last, account))}</bdi>}
         </span>
         {unread > 0 && (
           <span

@@ -5,13 +5,9 @@ import type { ComponentChildren } from "preact";
 import { excerpt } from "../chat/excerpt";
 import { blocksOf, type Span, spansOf } from "../chat/markup";
 import { EVERYONE } from "../chat/mentions";
+import { visible } from "../chat/visible";
 
-/** Control characters, and those that would change the direction of the surrounding text. */
-const UNSAFE = /[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
-
-/** Replaces unsafe characters by their codes, such as `\u{202e}`. */
-export const visible = (text: string) =>
-  text.replace(/\r\n?/g, "\n").replace(UNSAFE, (character) => `\\u{${character.codePointAt(0)!.toString(16)}}`);
+export { visible };
 
 /** A name within other text. Its writing direction doesn't affect that text. */
 export const Name = ({ of }: { of: string }) => <bdi>{visible(of)}</bdi>;
@@ -41,8 +37,8 @@ export function Text({ of, mentions = [], account = "" }: Props) {
   const show = (text: string) => spansOf(text, mentions).map((span) => <Marked span={span} show={show} account={account} />);
   return (
     <div class={`text ${EMOJI.test(of) ? "large" : ""}`} dir="auto">
-      {blocksOf(visible(of)).map(({ kind, text }) => {
-        if (kind === "code") return <pre dir="ltr">{text}</pre>;
+      {blocksOf(visible(of)).map(({ kind, text, label }) => {
+        if (kind === "code") return <pre dir="ltr">{label && <small>{`${label}\n`}</small>}{text}</pre>;
         return kind === "quote" ? <blockquote>{show(text)}</blockquote> : <p>{show(text)}</p>;
       })}
     </div>

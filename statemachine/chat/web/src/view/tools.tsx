@@ -10,8 +10,6 @@ const MORE = [
   ..."🔥🚀✨💯💡🐛🧪🛠📌📈🎂☕🍕🌱".match(/./gu)!,
   ...["❌", "⏳", "❓", "❗", "➕"],
 ];
-/** The servers' size limit for reactions. */
-const REACTION_BYTES_MAX = 32;
 
 /** The toolbar of a message, which is shown while the message has the pointer or the focus. */
 export function Tools({ message, actions }: { message: Message; actions: Actions }) {
@@ -55,7 +53,7 @@ function Picker({ react }: { react: (reaction: string) => void }) {
     event.preventDefault();
     const typed = new FormData(event.target as HTMLFormElement).get("reaction") as string;
     const reaction = typed.replace(/\s/g, "");
-    if (reaction && new TextEncoder().encode(reaction).length <= REACTION_BYTES_MAX) react(reaction);
+    if (reaction) react(reaction);
   };
   return (
     <form class="picker" onSubmit={submit}>

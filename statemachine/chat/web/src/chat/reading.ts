@@ -1,0 +1,87 @@
+// Decides which messages the user has seen. No other code moves a read mark, except the buttons that mark as read.
+//
+// A message is seen if all of this holds at one time:
+// - It is in the viewport, nothing covers the viewport, and the window has the focus.
+// - The user has done something since the message arrived. Otherwise nobody may be at the screen.
+// - All earlier messages are read, because a read mark covers them too.
+
+import { computed, effect, signal, untracked } from "@preact/signals";
+
+import type { Chat } from "./chat";
+import type { Timeline } from "./timeline";
+
+/** Events that show that somebody is at the screen. */
+const SIGNS = ["pointermove", "pointerdown", "click", "keydown", "input", "wheel", "focus"];
+/** How long read marks are collected before they enter the outbox. Limits the requests in a busy group. */
+const REPORT_MS = 2_000;
+
+/** The part of a conversation that is scrolled into view. */
+export interface Viewport {
+  timeline: Timeline;
+  /** Ids of the first and the last message. */
+  first: bigint;
+  last: bigint;
+  /** Whether a dialog or a panel lies over the messages. */
+  isCovered: boolean;
+  hasFocus: boolean;
+}
+
+export class Reading {
+  /** The read marks that aren't in the outbox yet, by conversation. */
+  readonly #collected = signal<ReadonlyMap<bigint, bigint>>(new Map());
+  /** The read marks that the module hasn't confirmed yet, by conversation. */
+  readonly pendingMarks = computed(() => {
+    const marks = new Map(this.#collected.value);
+    for (const { place, change } of this.chat.outbox.entries.value) {
+      if (change.kind === "readUpTo" && change.messageId > (marks.get(place.id) ?? 0n)) marks.set(place.id, change.messageId);
+    }
+    return marks;
+  });
+  /** Id of the newest known message when the user last did something. */
+  #attendedUpTo = 0n;
+  #measure: () => Viewport | undefined = () => undefined;
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  readonly #listening = new AbortController();
+
+  constructor(private readonly chat: Chat) {
+    const { signal } = this.#listening;
+    for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: true, passive: true });
+    // Opening the page counts too.
+    signal.onabort = effect(() => void (chat.isReady.value && untracked(() => this.#noteUser())));
+  }
+
+  /** Call this whenever the viewport may have changed. `measure` returns the current one, also when it is called later. */
+  look(measure: () => Viewport | undefined) {
+    this.#measure = measure;
+    this.#decide();
+  }
+
+  stop() {
+    this.#listening.abort();
+    clearTimeout(this.#timer);
+  }
+
+  #noteUser() {
+    if (this.chat.newest.value <= this.#attendedUpTo) return;
+    this.#attendedUpTo = this.chat.newest.value;
+    this.#decide();
+  }
+
+  #decide() {
+    const viewport = this.#measure();
+    const about = viewport && this.chat.conversation(viewport.timeline.conversation);
+    if (!about) return;
+    const { timeline, first, last, isCovered, hasFocus } = viewport;
+    timeline.hasSkipped.value = about.unread > 0 && timeline.hasUnreadBetween(about.readUpTo, first);
+    if (about.unread === 0 || timeline.hasSkipped.value || isCovered || !hasFocus) return;
+    const seen = timeline.messages.value.findLast(({ id }) => id <= last && id <= this.#attendedUpTo);
+    if (!seen || seen.id <= about.readUpTo) return;
+    this.#collected.value = new Map(this.#collected.value).set(about.id, seen.id);
+    this.#timer ??= setTimeout(() => this.#report(), REPORT_MS);
+  }
+
+  #report() {
+    for (const [id, messageId] of this.#collected.value) this.chat.outbox.add({ id, name: "" }, { kind: "readUpTo", messageId });
+    [this.#collected.value, this.#timer] = [new Map(), undefined];
+  }
+}

@@ -1,0 +1,53 @@
+import "./browser";
+
+import { deepEqual } from "node:assert/strict";
+import { test } from "node:test";
+
+import { ME, withThreeUnread, type World } from "./world";
+
+const moveMouse = () => dispatchEvent(new Event("pointermove"));
+
+/** Opens the group with three unread messages, which have arrived before the user's last move. */
+async function withOpenGroup() {
+  const { world, conversation } = await withThreeUnread();
+  moveMouse();
+  world.open(conversation);
+  await world.advance(3_000);
+  const showLast = (count: number, how?: Parameters<World["show"]>[1]) => world.show(world.timeline!.messages.value.slice(-count), how);
+  /** The unread counts of the page and of the module, once a read mark would have arrived. */
+  const counts = async () => (await world.advance(5_000), [world.chat.unread.value, world.conversations(ME)[0].unread]);
+  return { world, conversation, showLast, counts };
+}
+
+test("messages that scroll by while nobody is there stay unread, also after the mouse has moved", async () => {
+  const { world, conversation, showLast, counts } = await withOpenGroup();
+  showLast(27);
+  deepEqual(await counts(), [0, 0]);
+  for (let sent = 0; sent < 45; sent += 1) {
+    world.request("ann", { case: "post", value: { conversation, text: String(sent) } });
+    await world.advance(1_000);
+    showLast(27);
+  }
+  deepEqual(await counts(), [45, 45]);
+  moveMouse();
+  deepEqual([await counts(), world.timeline!.hasSkipped.value], [[45, 45], true]);
+});
+
+test("a message that is still in view is read when the user returns", async () => {
+  const { world, conversation, showLast, counts } = await withOpenGroup();
+  world.request("ann", { case: "post", value: { conversation, text: "four" } });
+  await world.advance(3_000);
+  showLast(8);
+  deepEqual(await counts(), [1, 1]);
+  moveMouse();
+  deepEqual(await counts(), [0, 0]);
+});
+
+test("nothing is read behind a dialog, or without the focus", async () => {
+  const { showLast, counts } = await withOpenGroup();
+  for (const how of [{ isCovered: true }, { hasFocus: false }]) {
+    showLast(8, how);
+    moveMouse();
+    deepEqual(await counts(), [3, 3]);
+  }
+});
