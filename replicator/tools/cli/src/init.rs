@@ -4,8 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::Read,
+    num::{IntErrorKind, ParseIntError},
     path::{Path, PathBuf},
     pin::pin,
+    str::FromStr,
     sync::Once,
     time::Duration,
 };
@@ -66,55 +68,70 @@ pub(super) const LIMITS_HEADING: &str = "Limits, which `replicator limits` chang
 #[command(next_help_heading = LIMITS_HEADING)]
 pub struct LimitFlags {
     /// Fuel for executing one request. A wasm instruction uses about one unit. Default: 1000000000
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u64>))]
     apply_fuel: Option<u64>,
     /// Fuel for executing one query. A wasm instruction uses about one unit. Default: 1000000000
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u64>))]
     query_fuel: Option<u64>,
     /// Maximum linear memory of the module, in pages of 64 KiB. Default: 16384, but at most two fifths of the memory
     /// limit of the first node's container
-    #[arg(long, value_name = "PAGES", value_parser = memory_pages)]
+    #[arg(long, value_name = "PAGES", value_parser = positive(memory_pages))]
     memory_pages: Option<u32>,
     /// Maximum size in bytes of a request, and of the application's configuration. Default: 1 MiB; at most 8 MiB
-    #[arg(long, value_name = "BYTES", value_parser = size::<u32>)]
+    #[arg(long, value_name = "BYTES", value_parser = positive(size::<u32>))]
     request_bytes: Option<u32>,
     /// Maximum size in bytes of the output of one call of the module. Default: 8 MiB; at most 256 MiB
-    #[arg(long, value_name = "BYTES", value_parser = size::<u32>)]
+    #[arg(long, value_name = "BYTES", value_parser = positive(size::<u32>))]
     output_bytes: Option<u32>,
     /// Maximum number of open sessions
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u32>))]
     sessions: Option<u32>,
     /// Maximum number of outcomes stored for each session
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u32>))]
     session_window: Option<u32>,
     /// Default time to live of a session, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, value_name = "MS", value_parser = positive(milliseconds))]
     session_ttl_ms: Option<u64>,
     /// Maximum time to live that a client can request for its session, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, value_name = "MS", value_parser = positive(milliseconds))]
     session_ttl_max_ms: Option<u64>,
     /// Interval of the session clock, in milliseconds. Sessions expire with about this precision
-    #[arg(long, value_name = "MS", value_parser = milliseconds)]
+    #[arg(long, value_name = "MS", value_parser = positive(milliseconds))]
     tick_ms: Option<u64>,
     /// Maximum size in bytes of the recent events that are stored for subscribers that reconnect
-    #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
+    #[arg(long, value_name = "BYTES", value_parser = positive(size::<u64>))]
     retained_push_bytes: Option<u64>,
     /// Fuel for the logical snapshot that the active module writes before another one is activated, in addition to the
     /// fuel that grows with the state
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u64>))]
     snapshot_fuel: Option<u64>,
     /// Fuel for restoring the logical snapshot in a newly activated module, in addition to the fuel that grows with the
     /// state
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = positive(whole_number::<u64>))]
     restore_fuel: Option<u64>,
     /// Maximum size in bytes of each chunk of the logical snapshot that is passed between modules
-    #[arg(long, value_name = "BYTES", value_parser = size::<u32>)]
+    #[arg(long, value_name = "BYTES", value_parser = positive(size::<u32>))]
     chunk_bytes: Option<u32>,
+}
+
+/// Makes `parse` reject 0, which [`pb::Limits`] would treat as a limit that wasn't given.
+fn positive<T: Default + PartialEq>(
+    parse: fn(&str) -> Result<T, String>,
+) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| Some(parse(text)?).filter(|value| *value != T::default()).ok_or_else(|| "expected more than 0".into())
+}
+
+/// Parses digits only, because `100.000` and `100,000` each mean 100 in some countries, and 100000 in others.
+fn whole_number<T: FromStr<Err = ParseIntError>>(text: &str) -> Result<T, String> {
+    text.trim().parse().map_err(|error: ParseIntError| match error.kind() {
+        IntErrorKind::PosOverflow => "the number is too large".into(),
+        _ => "expected a whole number without separators, such as 100000".into(),
+    })
 }
 
 /// Parses `--memory-pages`. 4 GiB, which is one page more than the maximum, stands for the maximum.
 fn memory_pages(text: &str) -> Result<u32, String> {
-    match text.parse::<u32>().map_err(|error| error.to_string())? {
+    match whole_number::<u32>(text)? {
         pages if pages > MEMORY_PAGES_MAX + 1 => Err(memory_advice(true).to_owned()),
         pages => Ok(pages.min(MEMORY_PAGES_MAX)),
     }

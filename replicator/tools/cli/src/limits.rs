@@ -164,6 +164,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn zero_and_numbers_with_separators_are_rejected() {
+        let parse =
+            |flag: &str| ChangeFlags::augment_args(clap::Command::new("limits")).try_get_matches_from(["", flag]);
+        assert!(parse("--sessions=100000").is_ok());
+        for flag in ["sessions", "apply-fuel", "memory-pages", "request-bytes", "tick-ms"] {
+            for text in ["100.000", "100,000", "0"] {
+                assert!(parse(&format!("--{flag}={text}")).is_err(), "--{flag}={text}");
+            }
+        }
+    }
+
+    #[test]
     fn memory_limit_beyond_a_container_gets_a_warning() {
         let node = |mib: u64| pb::StatusResponse { host_memory_limit_bytes: mib << 20, ..Default::default() };
         assert_eq!([too_little_memory(&node(512), 3_276), too_little_memory(&node(0), 65_535)], [None, None]);
