@@ -6,11 +6,12 @@ use replicator_backup::BackupError;
 use replicator_client::{Error, OperatorSecret};
 use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
+use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use replicator_storage::StorageError;
 pub use replicator_terminal::wants_json;
 use replicator_terminal::{is_reader_gone, status};
 use serde_json::{Value, json};
-use tonic::Code;
+use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::output;
@@ -85,8 +86,33 @@ impl Failure {
     }
 }
 
+/// The message of an error after which a change may or may not have been made.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct LostResponse(pub(crate) String);
+
+/// Whether the request may have been proposed before the RPC failed, so that its outcome is unknown.
+pub(crate) fn is_outcome_unknown(status: &Status) -> bool {
+    use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+    match pb::Error::of(status).map(|error| error.reason()) {
+        Some(reason) => matches!(reason, ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted),
+        None => matches!(status.code(), Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown),
+    }
+}
+
+/// Whether a change may have been made despite `error`. The outermost cause that can tell decides, because the
+/// client's error covers all its attempts, and the status within it only the last attempt.
+fn may_have_taken_effect(error: &anyhow::Error) -> bool {
+    let judge = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<Error>() {
+        Some(Error::Rpc(status)) => Some(is_outcome_unknown(status)),
+        Some(error) => Some(error.is_outcome_unknown()),
+        None => status(cause).map(is_outcome_unknown),
+    };
+    error.is::<LostResponse>() || error.chain().find_map(judge).unwrap_or(false)
+}
+
 /// Describes an error as JSON: its `message`, and if known its `reason` (an `ErrorReason` without its prefix) and
-/// `log_index`.
+/// `log_index`. `outcome_unknown` is present and true if a change may have been made.
 pub fn error_json(error: &anyhow::Error) -> Value {
     let mut described = json!({ "message": join_messages(error) });
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<Error>());
@@ -109,6 +135,9 @@ pub fn error_json(error: &anyhow::Error) -> Value {
         && log_index.0 > 0
     {
         described["log_index"] = log_index.0.into();
+    }
+    if may_have_taken_effect(error) {
+        described["outcome_unknown"] = true.into();
     }
     described
 }
@@ -147,14 +176,22 @@ pub fn report_usage_error(error: &clap::Error, as_json: bool) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Status;
-
     use super::*;
 
     #[test]
     fn node_error_is_printed_once() {
         let error = Error::Rpc(Box::new(Status::not_found("no such module")));
         assert_eq!(join_messages(&anyhow::Error::new(error).context("n1")), "n1: no such module");
+    }
+
+    #[test]
+    fn only_an_error_without_a_definite_response_has_an_unknown_outcome() {
+        let is_unknown = |error: anyhow::Error| error_json(&error.context("n1"))["outcome_unknown"] == true;
+        assert!(is_unknown(Status::unknown("connection reset").into()));
+        assert!(is_unknown(LostResponse("no response in time".into()).into()));
+        assert!(!is_unknown(Status::failed_precondition("the module is in use").into()));
+        assert!(!is_unknown(Error::Rpc(Box::new(Status::not_found("no such module"))).into()));
+        assert!(!is_unknown(anyhow::anyhow!("sold out")));
     }
 
     #[test]

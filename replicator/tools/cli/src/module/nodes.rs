@@ -17,6 +17,7 @@ use replicator_types::ModuleHash;
 use tonic::{Code, Request, Status};
 
 use super::super::{
+    failure::LostResponse,
     output::{self, Format},
     status::{NodeSurvey, Surveyor, answers, describe_swap, find_nodes, warn_if_old},
 };
@@ -153,7 +154,7 @@ impl Nodes {
                     {
                         let why =
                             format!("{endpoint} did not respond in time, but may still do it; repeat the command");
-                        last = Some(anyhow!(why));
+                        last = Some(LostResponse(why).into());
                     }
                     Err(status) => last = Some(anyhow::Error::new(status).context(endpoint)),
                 }

@@ -7,10 +7,13 @@ use replicator_client::Client;
 use replicator_offline::check::{LONG_SQL_OPERATOR, SQL_OPERATOR};
 use replicator_proto::replicator::v1::{self as pb, ErrorReason};
 use serde_json::Value;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use super::protocol::{Call, Migrations, Refusal, ResultSet, check_has_tables, read_answer};
-use crate::{ClusterArgs, Failure, module::nodes::Admin, snapshot::online::choose, status::find_nodes};
+use crate::{
+    ClusterArgs, Failure, failure::is_outcome_unknown, module::nodes::Admin, snapshot::online::choose,
+    status::find_nodes,
+};
 
 /// Timeout of one SQL RPC. The module's fuel limit normally ends the call long before.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -145,15 +148,6 @@ pub(super) fn reason(status: &Status) -> Option<ErrorReason> {
     pb::Error::of(status).map(|error| error.reason())
 }
 
-/// Whether the request may have been proposed before the RPC failed, so that its outcome is unknown.
-fn is_outcome_unknown(status: &Status) -> bool {
-    use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
-    match reason(status) {
-        Some(reason) => matches!(reason, ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted),
-        None => matches!(status.code(), Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown),
-    }
-}
-
 /// Whether another attempt, maybe at another node, can succeed.
 fn is_transient(status: &Status) -> bool {
     is_outcome_unknown(status) || matches!(reason(status), Some(ErrorReason::NotReady | ErrorReason::Overloaded))
@@ -161,6 +155,8 @@ fn is_transient(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
     #[test]

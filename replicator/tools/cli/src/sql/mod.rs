@@ -30,6 +30,7 @@ use crate::{
     ClusterArgs, Failure,
     confirmation::Unconfirmed,
     export::{RowFormat, RowWriter, StateArgs},
+    failure::{LostResponse, join_messages},
     output::{self, Format},
 };
 
@@ -231,7 +232,8 @@ fn add_advice(failure: Failure, is_stepwise: bool) -> Failure {
         }
         _ => return Failure::Failed(error),
     };
-    Failure::Failed(anyhow!("{}. {advice}", crate::failure::join_messages(&error).trim_end_matches('.')))
+    let message = format!("{}. {advice}", join_messages(&error).trim_end_matches('.'));
+    Failure::Failed(if error.is::<OutcomeUnknown>() { LostResponse(message).into() } else { anyhow!(message) })
 }
 
 #[cfg(test)]
