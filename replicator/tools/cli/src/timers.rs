@@ -66,6 +66,14 @@ struct Timer {
     failure: Option<String>,
 }
 
+impl Timer {
+    /// Whether this is the timer with which the workflow runtime deletes old runs. A failing one doesn't count, because
+    /// it may be left over from a module that had workflows.
+    fn is_needed_by_runtime(&self) -> bool {
+        self.call.starts_with(r#"{"$forget_runs""#) && self.failures == 0
+    }
+}
+
 pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) -> Result<(), Failure> {
     let (client, nodes) = cluster.find_nodes(None).await?;
     choose(&nodes, None)?; // Fails with advice if no replica is reachable.
@@ -75,7 +83,11 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
     // them for its own requests.
     let mut list = TimerList::default();
     if has_timers {
-        let request: Bytes = json!({ "$timers": { "method": method, "limit": limit } }).to_string().into();
+        let selection = match end.is_empty() {
+            true => json!({ "method": method, "limit": limit }),
+            false => json!({ "method": null, "ids": end, "limit": 1_000 }),
+        };
+        let request: Bytes = json!({ "$timers": selection }).to_string().into();
         let ask = async |mut admin: Admin| {
             let mut query = Request::new(pb::QueryAsRequest { user: OPERATOR.to_owned(), request: request.clone() });
             query.set_timeout(client.deadline());
@@ -85,6 +97,10 @@ pub(super) async fn run(TimersArgs { end, method, limit, cluster }: TimersArgs) 
     }
     if end.is_empty() {
         return cluster.print(json!(list), || table(&list));
+    }
+    if let Some(timer) = list.timers.iter().find(|timer| end.contains(&timer.id) && timer.is_needed_by_runtime()) {
+        let why = format!("timer {} deletes the old runs of workflows, and can't be ended", timer.id);
+        return Err(Failure::Usage(why));
     }
     let mut ended = Vec::new();
     for id in end {
