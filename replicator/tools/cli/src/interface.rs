@@ -6,10 +6,7 @@ use anyhow::Context as _;
 use replicator_client::Client;
 pub use replicator_web::interface::{Interface, Kind};
 
-use super::{
-    ClusterArgs, Failure, Output,
-    output::{self, Format},
-};
+use super::{ClusterArgs, Failure, output};
 
 /// Runs `replicator module interface`.
 pub(super) async fn run(cluster: &ClusterArgs) -> Result<(), Failure> {
@@ -49,7 +46,7 @@ pub async fn add_method_help(arguments: impl IntoIterator<Item = String>) {
     let Some(endpoints) = given("--endpoints", "REPLICATOR_ENDPOINTS") else { return };
     let endpoints = endpoints.split(',').map(str::to_owned).collect();
     let tls = given("--tls", "REPLICATOR_TLS").map(PathBuf::from);
-    let cluster = ClusterArgs { endpoints, tls, output: Output { output: Format::Table } };
+    let cluster = ClusterArgs::new(endpoints, tls);
     let Ok(client) = cluster.builder().deadline(HELP_TIMEOUT).build() else { return };
     if let Ok(Ok(Some(interface))) = tokio::time::timeout(HELP_TIMEOUT, fetch_interface(&client)).await {
         // If standard output is closed, nobody reads the help.

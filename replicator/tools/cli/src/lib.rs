@@ -154,6 +154,10 @@ pub struct FolderArgs {
 }
 
 impl ClusterArgs {
+    pub const fn new(endpoints: Vec<String>, tls: Option<PathBuf>) -> Self {
+        Self { endpoints, tls, output: Output { output: Format::Table } }
+    }
+
     /// Returns the configured endpoints, without whitespace and empty entries.
     pub fn endpoints(&self) -> impl Iterator<Item = &str> {
         self.endpoints.iter().flat_map(|endpoint| list(endpoint))

@@ -7,6 +7,7 @@ mod outage;
 mod placement;
 mod primaries;
 mod problems;
+mod roster;
 mod survey;
 mod work;
 
@@ -23,7 +24,6 @@ use replicator_proto::replicator::v1::{self as pb, StatusResponse};
 use serde_json::{Value, json};
 use tonic::Code;
 
-pub use self::survey::survey;
 pub(super) use self::{
     clusters::describe_mixed_clusters,
     finding::{find_nodes, warn_if_old},
@@ -35,6 +35,7 @@ pub(super) use self::{
     survey::{Surveyor, longest_round_trip, try_survey},
     work::{describe_swap, work_lines},
 };
+pub use self::{roster::Roster, survey::survey};
 use super::{ClusterArgs, Failure, backup, chain, connections, module::nodes::short, output, watch};
 
 /// How long `--verify` retries until all replicas report the same applied index. An attempt in progress isn't aborted.

@@ -14,11 +14,8 @@ use super::{
     backup::health,
     output::{self, Format},
     run_until_signal,
-    status::{self, ModuleNotes, NodeSurvey},
+    status::{self, ModuleNotes, NodeSurvey, Roster},
 };
-
-/// Status timeout for each node, so that a dead node doesn't delay the refresh. The network delay is added.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shows the nodes every `period` until it is interrupted.
 pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), Failure> {
@@ -28,16 +25,13 @@ pub(super) async fn run(cluster: &ClusterArgs, period: Duration) -> Result<(), F
 
 async fn watch(client: &Client, period: Duration, cluster: &ClusterArgs) -> Result<(), Failure> {
     let began = Instant::now();
-    let mut asked = client.endpoints();
-    let mut surveyor = status::Surveyor::new(STATUS_TIMEOUT);
+    let mut roster = Roster::new(cluster)?;
     let mut before: Option<Sample> = None;
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let nodes = surveyor.survey(client, &asked).await;
-        // Keep asking every node that was ever seen, even if no other node names it any more.
-        asked = nodes.iter().map(|node| node.endpoint.clone()).collect();
+        let nodes = roster.survey().await;
         let notes = ModuleNotes::ask(cluster, client, &nodes).await;
         let sample = Sample { notes, ..Sample::after(before.as_ref(), nodes, began) };
         match cluster.output.output {
