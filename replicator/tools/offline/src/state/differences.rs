@@ -1,12 +1,12 @@
 //! Computes a structural diff of two module states.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
 use super::{
     ModuleState, Packed,
-    packed::{Token, join_by_key},
+    packed::{Field, Token, join_by_key},
 };
 use crate::OfflineError;
 
@@ -41,7 +41,7 @@ impl StateDifferences {
     /// Compares two states. Returns `None` if either isn't [readable](ModuleState::readable).
     pub(crate) fn between(before: &ModuleState, after: &ModuleState) -> Result<Option<Self>, OfflineError> {
         let Some((old, new)) = before.readable()?.zip(after.readable()?) else { return Ok(None) };
-        let mut search = Search::new();
+        let mut search = Search { is_row_order_data: after.stream.service_state().is_some(), ..Search::new() };
         search.compare("", old.value(), new.value(), true);
         let tables = before.open_databases(after)?.map(|databases| databases.compare(&mut search)).transpose()?;
         Ok(Some(Self { tables: tables.unwrap_or_default(), ..search.finish() }))
@@ -52,6 +52,9 @@ pub(super) struct Search {
     /// The first differences found, grouped by struct field or SQL table.
     groups: Vec<Vec<StateDifference>>,
     pub(super) total: usize,
+    /// Whether the order of a collection's rows is part of the state. It is for a service's lists, but not for the
+    /// records of other modules, which may write them in any order.
+    is_row_order_data: bool,
 }
 
 /// An item of an array, with its index.
@@ -59,7 +62,7 @@ type Item<'a> = (usize, Packed<'a>);
 
 impl Search {
     pub(super) fn new() -> Self {
-        Self { groups: vec![Vec::new()], total: 0 }
+        Self { groups: vec![Vec::new()], total: 0, is_row_order_data: true }
     }
 
     pub(super) fn begin_group(&mut self) {
@@ -116,10 +119,10 @@ impl Search {
     }
 
     /// Compares two lists or sets. An item that has only moved, because others were inserted or removed, is unchanged.
-    fn compare_arrays(&mut self, path: &str, before: Packed<'_>, after: Packed<'_>) {
+    fn compare_arrays(&mut self, path: &str, old: Packed<'_>, new: Packed<'_>) {
         let at = |index: usize| format!("{path}[{index}]");
         let (mut before, mut after): (Vec<Item<'_>>, Vec<Item<'_>>) =
-            (before.values().enumerate().collect(), after.values().enumerate().collect());
+            (old.values().enumerate().collect(), new.values().enumerate().collect());
         // Trim the common prefix and suffix.
         let equal = before.iter().zip(&after).take_while(|(before, after)| before == after).count();
         before.drain(..equal);
@@ -128,37 +131,71 @@ impl Search {
             before.pop();
             after.pop();
         }
-        // Compare by position if the items were only reordered, or if that yields no more differences than matching by
-        // value.
         let (removed, added) = (without(&before, &after), without(&after, &before));
-        let in_place = before.iter().zip(&after).filter(|(before, after)| before != after);
         let is_reordered = removed.is_empty() && added.is_empty();
-        if before.len() == after.len() && (is_reordered || in_place.clone().count() <= removed.len() + added.len()) {
+        let has_rows = before.iter().chain(&after).all(|(_, item)| item.has_names());
+        if has_rows && is_reordered && self.is_row_order_data {
+            let after = Some(format!("({} rows in another order)", after.len()).into());
+            let before = Some(format!("({} rows)", before.len()).into());
+            return self.add(|| StateDifference { path: path.to_owned(), before, after });
+        }
+        // Compare other items than rows by position if they were only reordered, or if that yields no more differences
+        // than matching by value.
+        let in_place = before.iter().zip(&after).filter(|(before, after)| before != after);
+        let is_by_position = !has_rows && before.len() == after.len();
+        if is_by_position && (is_reordered || in_place.clone().count() <= removed.len() + added.len()) {
             return in_place.for_each(|(before, after)| self.compare(&at(after.0), before.1, after.1, false));
         }
-        // Pair a removed struct with an added struct if their first fields, usually ids, are equal. Diff such a pair as
-        // one modified item.
-        let mut by_id = HashMap::new();
-        for item in &added {
-            by_id.extend(item.1.fields().next().map(|id| (id, *item)));
-        }
-        let mut changed = Vec::new();
+        // A removed and an added row with the same key are one modified row.
+        let key = if removed.is_empty() || added.is_empty() { None } else { RowKey::find([old, new]) };
+        let key_of = |row| key.and_then(|key| key.read(row));
+        let mut by_key: HashMap<_, _> = added.iter().filter_map(|item| Some((key_of(item.1)?, *item))).collect();
+        let mut changed = HashSet::new();
         for (index, before) in removed {
-            match before.fields().next().and_then(|id| by_id.remove(&id)) {
+            match key_of(before).and_then(|key| by_key.remove(&key)) {
                 Some((index, after)) => {
-                    changed.push(index);
+                    changed.insert(index);
                     self.compare(&at(index), before, after, false);
                 }
                 None => self.add_values(|| at(index), Some(before), None),
             }
         }
-        changed.sort_unstable();
-        let added = added.into_iter().filter(|(index, _)| changed.binary_search(index).is_err());
+        let added = added.into_iter().filter(|(index, _)| !changed.contains(index));
         added.for_each(|(index, value)| self.add_values(|| at(index), None, Some(value)));
     }
 
     fn add_values(&mut self, path: impl FnOnce() -> String, before: Option<Packed<'_>>, after: Option<Packed<'_>>) {
         self.add(|| StateDifference { path: path(), before: before.map(shown), after: after.map(shown) });
+    }
+}
+
+/// The fields that identify a row of a collection. A state doesn't declare them, so they are inferred from the rows.
+#[derive(Clone, Copy)]
+enum RowKey {
+    /// The field `id`.
+    Id,
+    /// This many fields at the beginning of the row.
+    Leading(usize),
+}
+
+impl RowKey {
+    /// Returns the first candidate that all rows have, and that is unique within each of the two `arrays`.
+    fn find(arrays: [Packed<'_>; 2]) -> Option<Self> {
+        [Self::Id, Self::Leading(1), Self::Leading(2), Self::Leading(3)].into_iter().find(|key| {
+            arrays.iter().all(|rows| {
+                let mut seen = HashSet::new();
+                rows.values().all(|row| key.read(row).is_some_and(|fields| seen.insert(fields)))
+            })
+        })
+    }
+
+    /// Returns the key's fields in `row`. None if the row has none of them.
+    fn read(self, row: Packed<'_>) -> Option<Vec<Field<'_>>> {
+        let fields: Vec<_> = match self {
+            Self::Id => row.fields().filter(|(name, _)| name.name() == Some("id")).collect(),
+            Self::Leading(count) => row.fields().take(count).collect(),
+        };
+        (!fields.is_empty()).then_some(fields)
     }
 }
 
@@ -217,6 +254,23 @@ mod tests {
         ] {
             assert_eq!(differences(before, after).0, expected);
         }
+    }
+
+    #[test]
+    fn rows_are_matched_by_their_keys_and_never_by_position() {
+        let row = |account: u8, room: u8, unread: u8| json!({ "account": account, "room": room, "unread": unread });
+        let (a, b, c) = (row(1, 1, 0), row(1, 2, 0), row(2, 1, 0));
+        let replaced = [format!("[1] {b} -"), format!("[2] - {}", row(1, 3, 0))];
+        assert_eq!(differences(json!([a, b, c]), json!([a, c, row(1, 3, 0)])).0, replaced);
+        assert_eq!(differences(json!([a, b, c]), json!([b, c, row(1, 1, 5)])).0, ["[2].unread 0 5"]);
+        let by_id = differences(json!([{ "at": 1, "id": 7 }]), json!([{ "at": 2, "id": 7 }]));
+        assert_eq!(by_id.0, ["[0].at 1 2"]);
+
+        let (before, after) = (json!([a, b, c]), json!([b, c, a]));
+        assert_eq!(differences(before.clone(), after.clone()).0, [r#" "(3 rows)" "(3 rows in another order)""#]);
+        let mut of_records = Search { is_row_order_data: false, ..Search::new() };
+        of_records.compare("", encode(&before).value(), encode(&after).value(), true);
+        assert_eq!(of_records.total, 0);
     }
 
     #[test]
