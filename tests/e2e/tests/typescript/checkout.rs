@@ -17,7 +17,7 @@ use crate::typescript::{Folder, STEP_MAX};
 async fn checkout(s: &Scenario) -> Result<Folder> {
     let app = Folder::new(s, "checkout").await?;
     fs::remove_file(app.0.join("migrations/001_counter.sql"))?;
-    for file in ["app.ts", "app.test.ts", "migrations/001_orders.sql"] {
+    for file in ["app.ts", "app.test.ts", "tsconfig.json", "migrations/001_orders.sql"] {
         fs::copy(source().join("statemachine/examples/checkout").join(file), app.0.join(file))?;
     }
     symlink(source().join("tests/tools/node_modules"), app.0.join("node_modules"))?;
