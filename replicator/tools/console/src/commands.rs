@@ -5,25 +5,26 @@
 
 use anyhow::{bail, ensure};
 
-/// The kind of positional arguments that a command accepts.
+/// Which arguments of a command may name files, and are therefore confined to the console's own folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Operands {
-    /// Names, numbers and hashes.
+    /// No argument names a file.
     Plain,
-    /// Names of files in the console's own folder, hashes, or log indexes.
+    /// Every operand and every value of a flag may name a file.
     Files,
-    /// One request, as text or JSON, or SQL.
-    Request,
+    /// The same, except for the operands after `--`.
+    FilesInFlags,
 }
 
-/// The allowed commands, as `(command, allowed flags, kind of positional arguments)`.
-const COMMANDS: [(&str, &str, Operands); 32] = [
+/// The allowed commands, as `(command, allowed flags, kind of arguments)`.
+const COMMANDS: [(&str, &str, Operands); 33] = [
     ("status", "--watch --verify --connections", Operands::Plain),
     ("metrics", "--last", Operands::Plain),
-    ("call", "--user", Operands::Request),
-    ("query", "--user --watch --node", Operands::Request),
+    ("call", "--user", Operands::Plain),
+    ("query", "--user --watch --node", Operands::Plain),
     ("sql --tables", "", Operands::Plain),
-    ("sql", "--write --yes --limit", Operands::Request),
+    ("sql", "--write --yes --limit", Operands::Plain),
+    ("export", "--format --semicolons --index --file", Operands::FilesInFlags),
     ("listen", "--after", Operands::Plain),
     ("logs", "--follow --limit --level --method --user --fault", Operands::Plain),
     ("member list", "", Operands::Plain),
@@ -65,22 +66,25 @@ pub(crate) fn arguments(words: &[String]) -> anyhow::Result<Vec<String>> {
         bail!("the console doesn't run `replicator {}`", words.join(" "));
     };
     let (name, rest) = words.split_at(command.split(' ').count());
-    let (request, rest) = match (operands, rest.split_last()) {
-        (Operands::Request, Some((request, rest))) => (Some(request), rest),
-        _ => (None, rest),
-    };
-    for word in rest {
+    // No word after `--` is a flag of `replicator`.
+    let (options, literals) = rest.split_at(rest.iter().position(|word| word == "--").unwrap_or(rest.len()));
+    ensure!(
+        operands != Operands::Files || literals.is_empty(),
+        "the console doesn't run `replicator {command}` with --"
+    );
+    for word in options {
+        let mut value = Some(word.as_str());
         if word.starts_with('-') {
-            let flag = word.split('=').next().unwrap_or_default();
+            let flag;
+            (flag, value) = word.split_once('=').map_or((word.as_str(), None), |(flag, value)| (flag, Some(value)));
             let is_known = flags.split(' ').any(|known| known == flag);
             ensure!(is_known, "the console doesn't run `replicator {command}` with {flag}");
-        } else if operands == Operands::Files {
-            ensure!(is_file_name(word), "{word:?} is no name of a file in the console's folder");
+        }
+        if let Some(value) = value.filter(|_| operands != Operands::Plain) {
+            ensure!(is_file_name(value), "{value:?} is no name of a file in the console's folder");
         }
     }
-    let output = ["-o", "json"].map(str::to_owned);
-    let request = request.map(|request| ["--".to_owned(), request.clone()]).into_iter().flatten();
-    Ok([name, &output, rest].concat().into_iter().chain(request).collect())
+    Ok([name, &["-o", "json"].map(str::to_owned), rest].concat())
 }
 
 /// Whether `name` is a plain file name that can't escape the console's temporary directory.
@@ -103,10 +107,11 @@ mod tests {
         for (line, expected) in [
             ("status --watch 0.5", "status -o json --watch 0.5"),
             ("member transfer n2", "member transfer -o json n2"),
-            ("query --user account:ann {\"rooms\":{}}", "query -o json --user account:ann -- {\"rooms\":{}}"),
-            ("call --file", "call -o json -- --file"),
+            ("query --user=account:ann -- rooms", "query -o json --user=account:ann -- rooms"),
+            ("call -- attach --file=a", "call -o json -- attach --file=a"),
+            ("export --file=a.csv -- my/table", "export -o json --file=a.csv -- my/table"),
             ("sql --tables", "sql --tables -o json"),
-            ("sql --write --limit 5 --comment", "sql -o json --write --limit 5 -- --comment"),
+            ("sql --write --limit 5 -- --comment", "sql -o json --write --limit 5 -- --comment"),
             ("module upload new.wasm", "module upload -o json new.wasm"),
             ("replay --diff 4000 5000", "replay -o json --diff 4000 5000"),
         ] {
@@ -132,6 +137,11 @@ mod tests {
             "module diff ../secret",
             "snapshot save .profile",
             "snapshot save -",
+            "snapshot save -- /tmp/a",
+            "call --file",
+            "export --file=/tmp/a -- orders",
+            "export --file ../a -- orders",
+            "export --dir a",
             "",
         ] {
             assert!(told(line).is_err(), "{line}");

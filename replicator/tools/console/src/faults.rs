@@ -12,6 +12,8 @@ pub struct Faults {
     pub nodes: BTreeMap<String, NodeFaults>,
     /// Requests per second that the demo sends, besides those of other clients.
     pub load: u32,
+    /// Whether nodes can be disconnected, delayed and given a wrong clock. False for a demo with `--data-dir`.
+    pub has_proxies: bool,
 }
 
 /// The faults injected into one node.

@@ -1,4 +1,4 @@
-//! The files of a console: modules that the page uploads, and snapshots that it downloads.
+//! The files of a console: modules that the page uploads, and snapshots and exports that it downloads.
 
 use std::{
     fs::{self, File, Permissions},
@@ -41,9 +41,11 @@ impl Files {
         fs::write(self.folder().join(name), content).with_context(|| format!("can't store {name}"))
     }
 
-    /// Streams a file in chunks. `None` if the name is invalid or the file can't be opened.
-    pub(crate) fn read(&self, name: &str) -> Option<BoxStream<'static, io::Result<Bytes>>> {
-        let file = is_file_name(name).then(|| File::open(self.folder().join(name)).ok())??;
+    /// Removes a file, and streams its content in chunks. `None` if the name is invalid or there is no such file.
+    pub(crate) fn take(&self, name: &str) -> Option<BoxStream<'static, io::Result<Bytes>>> {
+        let path = is_file_name(name).then(|| self.folder().join(name))?;
+        let file = File::open(&path).ok()?;
+        fs::remove_file(path).ok()?;
         let pieces = stream::try_unfold(file, async |mut file| {
             let mut piece = vec![0; PIECE_BYTES];
             let read = file.read(&mut piece)?;

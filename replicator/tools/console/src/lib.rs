@@ -12,11 +12,12 @@
 //! - `POST api/run` with `{"command": ["member", "transfer", "n2"]}` runs a command. Only those in [`commands`] are
 //!   allowed. The answer is a stream of lines, each a JSON object: `{"output": …}` for each document that the command
 //!   prints, `{"note": {"message": …}}`, `{"error": {"message": …, "reason": …}}`, and at the end `{"exit_code": 0}`. If
-//!   the page cancels the request, the command ends.
-//! - `PUT api/files/NAME` stores a file for a command such as `module upload NAME`. `GET api/files/NAME` returns a file
-//!   that a command such as `snapshot save NAME` has written.
+//!   the page cancels the request, the command ends. A request with an `id` runs only once, and a repetition gets the
+//!   status 410.
+//! - `PUT api/files/NAME` stores a file for a command such as `module upload NAME`. `GET api/files/NAME` returns and
+//!   removes a file that a command such as `snapshot save NAME` has written.
 //! - `POST api/state` exports the module's state, and returns its collections. `POST api/rows` returns a page of one
-//!   of them, and `GET api/rows?REQUEST` all selected rows as a file. [`tables`] has the requests.
+//!   of them. [`tables`] has the requests.
 //! - `GET api/console` returns `{"faults": null}`. In a demo, `faults` are the present [`Faults`].
 //! - `POST api/faults` with a [`FaultOrder`] changes the faults of a demo, and returns the new [`Faults`].
 

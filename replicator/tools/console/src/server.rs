@@ -1,6 +1,13 @@
 //! The HTTP server for the console's web page and API.
 
-use std::{convert::Infallible, env, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    convert::Infallible,
+    env, io,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -14,10 +21,15 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use percent_encoding::percent_decode_str;
+use replicator_cli::{ClusterArgs, status::Roster};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
-use tokio::{net::TcpListener, process::Command, sync::oneshot, task::JoinSet};
+use tokio::{
+    net::TcpListener,
+    process::Command,
+    sync::{oneshot, watch},
+    task::JoinSet,
+};
 
 use crate::{
     ConsoleSettings,
@@ -35,6 +47,10 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// The Content Security Policy. It forbids inline scripts and framing, so that displayed user data can't run scripts.
 const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data: blob:; frame-ancestors 'none'; base-uri 'none'";
+/// Interval at which the console looks for the addresses of the cluster's members.
+const DISCOVERY_PERIOD: Duration = Duration::from_secs(2);
+/// How many ids of [`RunRequest`]s are remembered.
+const RUN_IDS_MAX: usize = 1_000;
 const JSON: &str = "application/json";
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
@@ -47,18 +63,26 @@ pub(crate) struct Served {
     tables: Tables,
     /// Path of `replicator`, which runs the commands.
     program: PathBuf,
+    /// The addresses that commands get, so that they still reach the cluster when the given nodes are down.
+    endpoints: watch::Sender<Vec<String>>,
+    /// The ids of the last [`RunRequest`]s, oldest first.
+    run_ids: Mutex<VecDeque<String>>,
 }
 
 /// The body of `POST api/run`.
 #[derive(Deserialize)]
 struct RunRequest {
     command: Vec<String>,
+    /// A unique id, if the command must not run twice. Browsers resend a request by themselves if its connection
+    /// closes before the response begins.
+    id: Option<String>,
 }
 
 /// Serves connections until the sender of `stopped` is dropped. Then ends the commands that still run.
 pub(crate) async fn serve(listener: TcpListener, served: Served, mut stopped: oneshot::Receiver<()>) {
     let served = Arc::new(served);
     let mut connections = JoinSet::new();
+    let discovery = tokio::spawn(discover_members(served.clone()));
     loop {
         while connections.try_join_next().is_some() {}
         let accepted = tokio::select! {
@@ -79,13 +103,28 @@ pub(crate) async fn serve(listener: TcpListener, served: Served, mut stopped: on
             let _ = http.serve_connection(TokioIo::new(stream), answer).await;
         });
     }
+    discovery.abort();
+    let _ = discovery.await;
     connections.shutdown().await;
+}
+
+/// Keeps the addresses for commands up to date.
+async fn discover_members(served: Arc<Served>) {
+    let cluster = ClusterArgs::new(served.settings.endpoints.clone(), served.settings.tls.clone());
+    // Each command reports an invalid address or certificate itself.
+    let Ok(mut roster) = Roster::new(&cluster) else { return };
+    loop {
+        roster.survey().await;
+        served.endpoints.send_replace(roster.addresses());
+        tokio::time::sleep(DISCOVERY_PERIOD).await;
+    }
 }
 
 impl Served {
     pub(crate) fn new(settings: ConsoleSettings, access: Arc<Access>) -> anyhow::Result<Self> {
         let program = env::current_exe().context("can't tell where this program is")?;
-        Ok(Self { settings, access, files: Files::new()?, tables: Tables::default(), program })
+        let (endpoints, run_ids) = (watch::Sender::new(settings.endpoints.clone()), Mutex::default());
+        Ok(Self { settings, access, files: Files::new()?, tables: Tables::default(), program, endpoints, run_ids })
     }
 
     async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
@@ -118,8 +157,11 @@ impl Served {
         let is_read = matches!(method, Method::GET | Method::HEAD);
         Ok(match (&method, path) {
             (&Method::POST, "api/run") => {
-                let RunRequest { command } = parse(&body(request).await?)?;
+                let RunRequest { command, id } = parse(&body(request).await?)?;
                 match commands::arguments(&command) {
+                    Ok(_) if id.is_some_and(|id| !self.remember_run(id)) => {
+                        error_response(StatusCode::GONE, "the command has been started, and its response was lost")
+                    }
                     Ok(arguments) => self.run(&arguments)?,
                     Err(error) => error_response(StatusCode::FORBIDDEN, &error.to_string()),
                 }
@@ -129,10 +171,6 @@ impl Served {
                 json_response(&self.tables.state(request, self.replicator()?, self.files.folder()).await?)
             }
             (&Method::POST, "api/rows") => json_response(&self.tables.page(parse(&body(request).await?)?).await?),
-            (&Method::GET, "api/rows") => {
-                let query: Vec<u8> = percent_decode_str(request.uri().query().unwrap_or_default()).collect();
-                streamed("application/octet-stream", self.tables.download(parse(&query)?).await?)
-            }
             (&Method::GET, "api/console") => {
                 let faults = self.change_faults(FaultOrder::default()).await.ok();
                 json_response(&json!({ "faults": faults }))
@@ -146,7 +184,7 @@ impl Served {
                     self.files.write(name, &body(request).await?)?;
                     json_response(&json!({}))
                 }
-                Some(name) if is_read => match self.files.read(name) {
+                Some(name) if method == Method::GET => match self.files.take(name) {
                     Some(pieces) => streamed("application/octet-stream", pieces),
                     None => error_response(StatusCode::NOT_FOUND, &format!("there is no file {name}")),
                 },
@@ -158,12 +196,25 @@ impl Served {
         })
     }
 
+    /// Remembers the id of a [`RunRequest`]. Returns false if it was known already.
+    fn remember_run(&self, id: String) -> bool {
+        let mut ids = self.run_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        if ids.contains(&id) {
+            return false;
+        }
+        if ids.len() == RUN_IDS_MAX {
+            ids.pop_front();
+        }
+        ids.push_back(id);
+        true
+    }
+
     /// Prepares a run of `replicator` for this console's cluster.
     fn replicator(&self) -> io::Result<Command> {
         let mut command = Command::new(&self.program);
         // A command that the page cancels can't delete its temporary files. The console deletes them with its folder.
         command.current_dir(self.files.folder()).env("TMPDIR", self.files.folder());
-        command.env("REPLICATOR_ENDPOINTS", self.settings.endpoints.join(","));
+        command.env("REPLICATOR_ENDPOINTS", self.endpoints.borrow().join(","));
         match &self.settings.tls {
             Some(path) => command.env("REPLICATOR_TLS", std::path::absolute(path)?),
             None => command.env_remove("REPLICATOR_TLS"),

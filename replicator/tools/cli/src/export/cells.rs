@@ -1,7 +1,7 @@
 //! Converts SQL values to cells of CSV or JSON lines, so that `import` reads the same values back.
 //!
 //! `import` goes by a column's declared type, but SQLite can store any value in any column. So a value of another type
-//! is marked: by a tag such as `{"$blob": …}` in JSON lines, and by the escapes of [`CsvWriter`](super::CsvWriter) in
+//! is marked: by a tag such as `{"$blob": …}` in JSON lines, and by the escapes of [`CsvStyle`] in
 //! CSV.
 
 use serde_json::{Value, json};

@@ -16,7 +16,7 @@ const DIGITS_MAX: usize = 11;
 
 /// Writes rows by RFC 4180.
 #[derive(Debug)]
-pub struct CsvWriter<W> {
+pub(super) struct CsvWriter<W> {
     out: W,
     style: CsvStyle,
 }
@@ -33,11 +33,7 @@ pub(super) struct CsvStyle {
 }
 
 impl<W: Write> CsvWriter<W> {
-    /// Writes the byte order mark and the header row of a file for spreadsheets.
-    pub fn begin(out: W, columns: &[String], has_semicolons: bool) -> io::Result<Self> {
-        Self::with_style(out, columns, CsvStyle { has_semicolons, is_plain: false, is_table: false })
-    }
-
+    /// Writes the header row, after a byte order mark if the file is for spreadsheets.
     pub(super) fn with_style(mut out: W, columns: &[String], style: CsvStyle) -> io::Result<Self> {
         out.write_all(if style.is_plain { b"" } else { BYTE_ORDER_MARK.as_bytes() })?;
         let mut writer = Self { out, style: CsvStyle { is_table: false, ..style } };
@@ -46,7 +42,7 @@ impl<W: Write> CsvWriter<W> {
     }
 
     /// Writes a row. Null is an empty cell, and arrays and objects are written as JSON.
-    pub fn write_row(&mut self, cells: impl IntoIterator<Item = impl Borrow<Value>>) -> io::Result<()> {
+    pub(super) fn write_row(&mut self, cells: impl IntoIterator<Item = impl Borrow<Value>>) -> io::Result<()> {
         let separator = if self.style.has_semicolons { ";" } else { "," };
         let (mut is_blank, mut width) = (true, 0);
         for cell in cells {
@@ -126,7 +122,8 @@ mod tests {
 
     fn line(cells: Value, has_semicolons: bool) -> String {
         let mut out = Vec::new();
-        let mut writer = CsvWriter::begin(&mut out, &["é".to_owned()], has_semicolons).unwrap();
+        let style = CsvStyle { has_semicolons, is_plain: false, is_table: false };
+        let mut writer = CsvWriter::with_style(&mut out, &["é".to_owned()], style).unwrap();
         writer.write_row(cells.as_array().unwrap()).unwrap();
         let file = String::from_utf8(out).unwrap();
         file.strip_prefix("\u{feff}é\r\n").unwrap().strip_suffix("\r\n").unwrap().to_owned()

@@ -24,7 +24,6 @@ use replicator_offline::Replay;
 use replicator_storage::restrict_umask;
 use serde_json::{Value, json};
 
-pub use self::csv::CsvWriter;
 use self::row_set::{RowSet, field_sets, names, select};
 pub(crate) use self::{
     csv::would_be_interpreted,

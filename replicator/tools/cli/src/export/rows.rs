@@ -8,7 +8,10 @@ use replicator_offline::{Collection, Packed};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{CsvWriter, cells::CellWriter, csv::CsvStyle};
+use super::{
+    cells::CellWriter,
+    csv::{CsvStyle, CsvWriter},
+};
 use crate::{
     Failure,
     import::csv::{ColumnReader, CsvOptions},

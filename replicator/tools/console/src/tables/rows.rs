@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::ensure;
+use replicator_cli::output::utc;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -78,8 +79,8 @@ impl Rows {
 
 /// Whether each of the `words`, which are in lower case, occurs in the values of a row, or in one `column`.
 fn has_words(line: &str, words: &[String], column: Option<&str>) -> serde_json::Result<bool> {
-    // Most rows can be ruled out without parsing them. Escapes would hide a word from this search.
-    if !line.contains('\\') {
+    // Most rows can be ruled out without parsing them. Escapes and times would hide a word from this search.
+    if !["\\", "_us\"", "_ms\""].iter().any(|part| line.contains(part)) {
         let line = line.to_lowercase();
         if !words.iter().all(|word| line.contains(word)) {
             return Ok(false);
@@ -87,28 +88,43 @@ fn has_words(line: &str, words: &[String], column: Option<&str>) -> serde_json::
     }
     let mut text = String::new();
     match column {
-        Some(column) => append_text(&read_column(line, column)?, &mut text),
-        None => serde_json::from_str::<Map<_, _>>(line)?.values().for_each(|value| append_text(value, &mut text)),
+        Some(column) => append_text(column, &read_column(line, column)?, &mut text),
+        None => {
+            let row: Map<_, _> = serde_json::from_str(line)?;
+            row.iter().for_each(|(column, value)| append_text(column, value, &mut text));
+        }
     }
     let text = text.to_lowercase();
     Ok(words.iter().all(|word| text.contains(word)))
 }
 
-/// Appends the searchable text of `value`. Keys of nested objects are included, because they may be a map's keys.
-fn append_text(value: &Value, text: &mut String) {
+/// Appends the searchable text of `value`, whose field is called `name`. Keys of nested objects are included, because
+/// they may be a map's keys.
+fn append_text(name: &str, value: &Value, text: &mut String) {
     match value {
         Value::Null => {}
         Value::String(string) => text.push_str(string),
-        Value::Array(items) => items.iter().for_each(|item| append_text(item, text)),
+        Value::Array(items) => items.iter().for_each(|item| append_text("", item, text)),
         Value::Object(fields) => {
             for (key, field) in fields {
                 text.extend([key, " "]);
-                append_text(field, text);
+                append_text(key, field, text);
             }
         }
         Value::Bool(_) | Value::Number(_) => text.push_str(&value.to_string()),
     }
     text.push(' ');
+    text.extend(value.as_i64().and_then(|number| shown_time(name, number)).map(|time| time + " "));
+}
+
+/// Returns the time that the page shows for a `number` in the field `name`, by the rule in `web/src/view/words.ts`.
+fn shown_time(name: &str, number: i64) -> Option<String> {
+    let us = match name.rsplit_once('_')?.1 {
+        "us" => number,
+        "ms" => number.checked_mul(1_000)?,
+        _ => return None,
+    };
+    (1_000_000_000_000_000..=4_100_000_000_000_000).contains(&us).then(|| utc(us))
 }
 
 /// Parses one column of a row, and skips the others. Null if the row doesn't have it.
@@ -197,7 +213,7 @@ mod tests {
             json!({ "id": 1, "name": "Émile \"Zola\"", "total": 9_007_199_254_740_993_u64, "lines": [{ "sku": "Tea" }] }),
             json!({ "id": 2, "name": "bob", "total": 9_007_199_254_740_992_u64, "note": "tea for ann" }),
             json!({ "id": 3, "name": "Ann", "total": -2.5 }),
-            json!({ "id": 4, "name": "Carl", "total": 10 }),
+            json!({ "id": 4, "name": "Carl", "total": 10, "paid_ms": 1_600_000_000_000_u64 }),
             json!({ "id": 5, "name": "ann" }),
         ];
         let mut file = tempfile::tempfile().unwrap();
@@ -220,6 +236,8 @@ mod tests {
         assert_eq!(ids(json!({ "filter": "ann", "column": "name" })), [3, 5]);
         assert_eq!(ids(json!({ "filter": "émile \"zola\"" })), [1]);
         assert_eq!(ids(json!({ "filter": "740993" })), [1]);
+        assert_eq!(ids(json!({ "filter": "2020-09-13 12:26:40 UTC" })), [4]);
+        assert_eq!(ids(json!({ "filter": "2020-09-13", "column": "paid_ms" })), [4]);
         assert_eq!(ids(json!({ "filter": "total" })), [0; 0], "the name of a column is no value");
     }
 

@@ -7,6 +7,7 @@ import { DataPage } from "./data/page";
 import { LogsPage } from "./logs/page";
 import { OperatePage } from "./operate/page";
 import { RequestsPage } from "./requests/page";
+import { ignoreRepeatedInput, OrphanedError } from "./view/action";
 import { CommandDialog } from "./view/command";
 import "./base.css";
 import "./console.css";
@@ -38,11 +39,13 @@ function App() {
           </a>
         ))}
       </nav>
+      <OrphanedError />
       <Page />
       <CommandDialog />
     </>
   );
 }
 
+ignoreRepeatedInput();
 render(<App />, document.getElementById("app")!);
 void watch();

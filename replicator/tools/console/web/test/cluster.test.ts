@@ -7,7 +7,7 @@ import { ChangeLog } from "../src/cluster/changes";
 import { CLIENTS, layOut } from "../src/cluster/layout";
 import { describePlacement } from "../src/cluster/placement";
 import { explainRate, scaleOf } from "../src/cluster/rates";
-import { describeWork, type NodeStatus } from "../src/cluster/status";
+import { describeWork, type NodeStatus, type Sample } from "../src/cluster/status";
 import { faulty, follow, healthy, link, member, node, repeat, sample, silent } from "./samples";
 
 const summary = ({ service, nodes }: Agreement) => `${service}: ${nodes.map(({ condition }) => condition).join(", ")}`;
@@ -126,6 +126,20 @@ test("a chain has its newest order, and leaves out the nodes that aren't in it",
   const few = follow(repeat(8, sample([silent("n1"), ...next.map((name) => link(name, next, 4, 20, outvoted)), silent("w1"), silent("w2")])));
   equal(summary(few.at(-1)!), "degraded: unreachable, primary, follower, unreachable, unreachable");
   ok(titles(few).includes("No spare votes: n2 and n3"));
+});
+
+test("a chain's last replica is named when it is cut off, and the witnesses aren't", () => {
+  const detail = "no majority of the 5 nodes that decide about the chain can be reached";
+  const reaching = (name: string, ...others: string[]) => link(name, ["n1"], 5, 10, { detail, round_trips: others.map((node_id) => ({ node_id, round_trip_us: 1 })) });
+  const all = follow(repeat(12, sample([reaching("n1"), silent("n2"), silent("n3"), reaching("w1", "w2"), reaching("w2", "w1")])));
+  equal(summary(all.at(-1)!), "degraded: primary, cut off, unreachable, unreachable, no majority, no majority");
+  deepEqual(titles(all), ["Cut off: n1", "No response: n2 and n3"]);
+});
+
+test("a removed node that has stopped doesn't count, also in a later outage", () => {
+  const withFormer = (nodes: Sample["nodes"]) => sample([...nodes, silent("n4"), { ...silent("h:5"), node_id: null }]);
+  const all = follow([withFormer(healthy().nodes), withFormer(["n1", "n2", "n3"].map(silent))]);
+  deepEqual(story(all), [WORKS, "silent: unreachable, unreachable, unreachable"]);
 });
 
 test("nodes of two clusters aren't shown as one", () => {

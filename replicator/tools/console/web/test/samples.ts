@@ -38,6 +38,7 @@ export const healthy = (primary = "n1", epoch = 2, index = 10) => sample(["n1", 
 
 export const faulty = (name: string, fault: Partial<NodeFaults>, load = 0): Faults => ({
   load,
+  has_proxies: true,
   nodes: { [name]: { is_dead: false, is_frozen: false, is_disconnected: false, delay_ms: 0, clock_ahead_s: 0, ...fault } },
 });
 

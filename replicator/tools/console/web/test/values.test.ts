@@ -1,10 +1,10 @@
-import { deepEqual, equal, throws } from "node:assert/strict";
+import { deepEqual, equal } from "node:assert/strict";
 import { test } from "node:test";
 
-import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
+import { answerOf, fieldOf, type Method, wordsOf } from "../src/data/methods";
 import { append, Metrics, type NodeMetrics } from "../src/history/metrics";
 import { visible } from "../src/logs/text";
-import { describeLimit, parseAmount, unitFor } from "../src/operate/limit-units";
+import { describeValue, flagValue } from "../src/operate/limit-units";
 import { answerText, eventText, type LoggedRequest, requestText } from "../src/requests/request";
 import { inWords } from "../src/view/words";
 
@@ -18,13 +18,15 @@ const book: Method = {
     { name: "id", schema: { type: "integer" }, required: true },
     { name: "price", schema: { anyOf: [{ $ref: "#/$defs/Price" }, { type: "null" }] }, required: false },
     { name: "rows", schema: { type: "array" }, required: false },
+    { name: "constructor", schema: { type: ["boolean", "null"] }, required: false },
   ],
 };
 
-test("a form's texts become a request that keeps all digits", () => {
-  equal(requestOf(book, types, { seat: '1"7', id: "9007199254740993" }), '{"book":{"seat":"1\\"7","id":9007199254740993}}');
-  equal(requestOf(book, types, { id: "1", price: "half", rows: "[1, 2]" }), '{"book":{"seat":"","id":1,"price":"half","rows":[1, 2]}}');
-  throws(() => requestOf(book, types, { id: "seven" }), /id must be a number/);
+test("a form sends its required fields, and the optional ones that were filled in, as they were typed", () => {
+  const words = (texts: Record<string, string>) => wordsOf(book, new Map(Object.entries(texts)));
+  deepEqual(words({ seat: '1"7', id: "9007199254740993", price: "" }), ["book", '--seat=1"7', "--id=9007199254740993"]);
+  deepEqual(words({ id: "100.000", rows: "[1, 2]", constructor: "false" }), ["book", "--seat=", "--id=100.000", "--rows=[1, 2]", "--constructor=false"]);
+  deepEqual(fieldOf(book.arguments[4]!.schema, types), { kind: "choice", choices: ["true", "false"] });
   deepEqual(fieldOf(book.arguments[2]!.schema, types), { kind: "choice", choices: ["full", "half"] });
 });
 
@@ -58,14 +60,10 @@ test("newer metrics join earlier ones, without repeated or old samples", () => {
   ]);
 });
 
-test("limits are shown and entered in units that people use", () => {
-  const shown = (name: string, value: number) => {
-    const [unit, size] = unitFor(value, describeLimit(name).units);
-    return `${value / size} ${unit}`;
-  };
-  deepEqual([shown("memory_pages", 16_384), shown("memory_pages", 3), shown("session_ttl_ms", 90_000), shown("apply_fuel", 2e9)], ["1 GiB", "192 KiB", "90 seconds", "2 billion"]);
-  equal(shown("later_bytes", 1_025), "1025 bytes");
-  deepEqual(["1.5", " 1,5 ", "1.1", "1,000", "0", "", "-1", "many"].map((text) => parseAmount(text, 1_000)), [1_500, 1_500, 1_100, ...Array<undefined>(5).fill(undefined)]);
+test("limits are shown exactly, in units that their flags accept", () => {
+  deepEqual([flagValue("request_bytes", 8 << 20), flagValue("later_bytes", 1_025), flagValue("session_ttl_ms", 90_000)], ["8 MiB", "1025 B", "90s"]);
+  equal(flagValue("apply_fuel", 2n ** 64n - 1n), "18446744073709551615");
+  equal(describeValue("memory_pages", 16_384), "16384 pages (1 GiB)");
 });
 
 test("described requests, events and times are shown in words", () => {

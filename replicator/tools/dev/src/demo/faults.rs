@@ -76,7 +76,8 @@ impl FaultControl {
 
     fn faults(&self, cluster: &Cluster) -> Faults {
         let nodes = cluster.iter().zip(&self.nodes).map(|(node, faults)| (node.name.clone(), faults.clone()));
-        Faults { nodes: nodes.collect(), load: self.load.rate() }
+        let has_proxies = cluster.iter().all(|node| node.link.is_some());
+        Faults { nodes: nodes.collect(), load: self.load.rate(), has_proxies }
     }
 
     fn change(&mut self, cluster: &mut Cluster, order: &FaultOrder) -> anyhow::Result<()> {

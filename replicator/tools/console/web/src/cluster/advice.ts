@@ -1,7 +1,7 @@
 // Explains the cluster's troubles, and says what to do about them.
 
 import { listed } from "../view/units";
-import { type AgreedNode, type Agreement, NO_CONTACT, takesPart, takesWrites, votes } from "./agreement";
+import { type AgreedNode, type Agreement, LONE_PRIMARY, NO_CONTACT, takesPart, takesWrites, votes } from "./agreement";
 
 export interface Advice {
   title: string;
@@ -41,6 +41,11 @@ const CONDITIONS: Record<string, Topic> = {
   checking: { title: "Waiting to start", text: "The node asks the others whether its data directory is up to date. Start enough of them for a majority." },
   blank: { title: "Not in the cluster", text: "The node has no data yet. Add it under Operate, or start it with `--join`." },
   learner: { title: "Catching up", text: "The node copies what it lacks. Wait for that before you stop another node." },
+};
+
+const LAST_REPLICA_CUT_OFF: Topic = {
+  title: "Cut off",
+  text: "The last replica still takes writes, but doesn't reach the other nodes, so it can't be replaced, and no replica can join it. Connect it again.",
 };
 
 const HUNG_DISK: Topic = {
@@ -92,6 +97,7 @@ function findTopic(node: AgreedNode, now: Agreement): Topic | undefined {
   if (condition in FAULTS) return FAULTS[condition];
   if (now.time - node.since < LASTING_MS || (now.service === "silent" && condition === "unreachable")) return undefined;
   if (/disk hangs/.test(message)) return HUNG_DISK;
+  if (condition === LONE_PRIMARY) return LAST_REPLICA_CUT_OFF;
   if (!takesPart(node)) return CONDITIONS[condition];
   if (now.time - (node.messageSince ?? now.time) < LASTING_MS) return undefined;
   const known = REPORTS.find(([pattern]) => pattern.test(message))?.[1];

@@ -26,7 +26,7 @@ export type Service =
 
 export interface AgreedNode {
   name: string;
-  /** A state as `replicator status` shows it, a fault of the demo, "cut off", "no majority", or "former primary". */
+  /** A state as `replicator status` shows it, a fault of the demo, "cut off", "no majority", "former primary", or {@link LONE_PRIMARY}. */
   condition: string;
   /** When the node got into this condition. */
   since: number;
@@ -82,10 +82,13 @@ const ROUND_TRIPS = 4;
 /** What nodes say if they reach no primary or no majority. */
 export const NO_CONTACT = /no primary is known|doesn't answer this node|no majority|doesn't confirm itself/;
 
+/** The condition of a chain's last replica that has no contact with the other members. It still takes writes. */
+export const LONE_PRIMARY = "primary, cut off";
+
 const NO_TOPOLOGY: Topology = { isChain: false, replicas: [], witnesses: [], others: [] };
 
 /** Whether the node does its share of the work. */
-export const takesPart = ({ condition }: AgreedNode) => ["primary", "follower", "witness"].includes(condition);
+export const takesPart = ({ condition }: AgreedNode) => ["primary", LONE_PRIMARY, "follower", "witness"].includes(condition);
 /** Whether the node counts for a majority. */
 export const votes = ({ condition, member }: AgreedNode) =>
   condition !== "blank" && condition !== "refused" && member?.voter !== false;
@@ -95,8 +98,10 @@ export const takesWrites = ({ service }: Agreement) => service === "works" || se
 export const nodeOf = (agreement: Agreement | undefined, name?: string) => agreement?.nodes.find((node) => node.name === name);
 
 /** Combines the nodes' views at `time`. `faults` are those of a demo, and `before` is the result for the sample before. */
-export function agree(sample: Sample, time: number, faults: Faults | null = null, before?: Agreement): Agreement {
-  const members = answers(sample).filter(({ state, excluded }) => state !== "blank" && !excluded);
+export function agree(surveyed: Sample, time: number, faults: Faults | null = null, before?: Agreement): Agreement {
+  const members = answers(surveyed).filter(({ state, excluded }) => state !== "blank" && !excluded);
+  const listed = findBestInformed(members)?.members;
+  const sample = withoutFormerMembers(surveyed, listed ?? before?.nodes.flatMap(({ member }) => member ?? []) ?? []);
   const histories = [...new Set(members.filter((node) => node.cluster_id).map((node) => `${node.cluster_id} ${node.lineage}`))];
   const history = histories[0] ?? before?.history ?? "";
   const earlier = before?.history === history ? before : undefined;
@@ -130,14 +135,18 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
     nodes.some(({ status, doubtedSince }) => status && !status.witness && status.primary_node_id === named && doubtedSince === undefined);
   const primary = head && !faultOf(head) && ((leads && !isIsolated(head)) || (isVouchedFor && !sample.write_refusal)) ? named : undefined;
 
-  const listed = findBestInformed(members)?.members;
+  const hasContact = ({ status }: AgreedNode) => (status?.round_trips.length ?? 0) > 0;
+  const isLeftOut = (node: AgreedNode) => NO_CONTACT.test(node.message) && !hasContact(node) && nodes.some(hasContact);
+  const isPrimaryAlone = head !== undefined && primary !== undefined && topology.replicas.length === 1 && (faults?.nodes[primary]?.is_disconnected === true || isLeftOut(head));
+
   for (const node of nodes) {
     const last = nodeOf(before, node.name);
     node.member = listed ? listed.find(({ node_id }) => node_id === node.name) : last?.member;
     const isRestarting = last?.condition === "killed" || (last?.condition === "starting" && !last.status && time - last.since < CHANGE_MS);
     if (faultOf(node)) node.condition = faultOf(node)!;
     else if (node.condition === "unreachable" && isRestarting) node.condition = "starting";
-    else if (isIsolated(node) && !["halted", "quarantined"].includes(node.condition)) node.condition = primary ? "cut off" : "no majority";
+    else if (node === head && isPrimaryAlone) node.condition = LONE_PRIMARY;
+    else if (isIsolated(node) && !["halted", "quarantined"].includes(node.condition)) node.condition = primary && !(isPrimaryAlone && hasContact(node)) ? "cut off" : "no majority";
     else if (node.condition === "primary" && node.name !== primary) node.condition = "former primary";
     if (last?.condition === node.condition) node.since = last.since;
     if (node.message) node.messageSince = last?.messageSince ?? time;
@@ -153,6 +162,18 @@ export function agree(sample: Sample, time: number, faults: Faults | null = null
   agreement.service = sample.two_primaries ? "split" : histories.length > 1 ? "mixed" : judgeService(agreement, members.length > 0, earlier);
   if (before?.service === agreement.service) agreement.since = before.since;
   return agreement;
+}
+
+/**
+ * Leaves out the addresses that don't respond and belong to none of the `members`, such as that of a removed node, unless
+ * no member is known. A member with several addresses stays once.
+ */
+function withoutFormerMembers(sample: Sample, members: Member[]): Sample {
+  const isMember = (name: string) => members.length === 0 || members.some(({ node_id }) => node_id === name);
+  const responding = new Set(answers(sample).map(nameOf));
+  const silent = new Set<string>();
+  const isKept = (name: string) => isMember(name) && !responding.has(name) && !silent.has(name) && silent.add(name);
+  return { ...sample, nodes: sample.nodes.filter((node) => !("error" in node) || isKept(nameOf(node))) };
 }
 
 /** Finds the node with the newest list of members. */
@@ -187,7 +208,7 @@ function seemsIsolated(node: NodeStatus, last: NodeStatus | undefined, { isChain
   return isOutdated || NO_CONTACT.test(node.detail);
 }
 
-/** Names what a demo has done to a node. The only replica of a cluster works without links. */
+/** Names what a demo has done to a node. The only replica works without links, so it stays the primary. */
 function describeFault(faults: NodeFaults | undefined, isOnlyReplica: boolean) {
   if (faults?.is_dead) return "killed";
   if (faults?.is_frozen) return "frozen";
@@ -207,6 +228,6 @@ function judgeService(now: Agreement, hasMember: boolean, before?: Agreement): S
     return canElect && !isOverdue ? "electing" : "stopped";
   }
   if (now.isStuck && before?.isStuck) return "stalled";
-  const isWhole = members.every(takesPart) && now.replicas.every((name) => members.some((node) => node.name === name));
+  const isWhole = members.every((node) => takesPart(node) && (node.condition !== LONE_PRIMARY || members.length === 1)) && now.replicas.every((name) => members.some((node) => node.name === name));
   return isWhole ? "works" : "degraded";
 }

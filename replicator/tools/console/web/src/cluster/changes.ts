@@ -1,7 +1,7 @@
 // Tells what has happened between two samples, and for how long writes were interrupted.
 
 import { listed, span } from "../view/units";
-import { type AgreedNode, type Agreement, isCut, isDown, nodeOf, takesPart, takesWrites } from "./agreement";
+import { type AgreedNode, type Agreement, isCut, isDown, LONE_PRIMARY, nodeOf, takesPart, takesWrites } from "./agreement";
 import { describeModule } from "./status";
 
 export interface ClusterEvent {
@@ -18,6 +18,7 @@ const SETBACKS: Record<string, string> = {
   frozen: "was frozen",
   disconnected: `is ${NO_CONTACT}`,
   "cut off": `is ${NO_CONTACT}`,
+  [LONE_PRIMARY]: `is ${NO_CONTACT}`,
   refused: "is no member any more",
   halted: "has halted",
   quarantined: "is quarantined: its state differs",
@@ -46,12 +47,14 @@ export class ChangeLog {
 
   private *nodeChanges({ nodes }: Agreement): Generator<[string, boolean]> {
     const kindOf = (node: AgreedNode) => (isDown(node) ? "down" : isCut(node) ? "cut" : node.condition);
+    const gone = this.before?.nodes.filter(({ name, member }) => member && nodes.every((node) => node.name !== name)) ?? [];
+    for (const { name } of gone) yield [`${name} ${SETBACKS.refused}`, false];
     for (const node of nodes) {
       const setback = SETBACKS[node.condition];
       if (setback && this.away.get(node.name) !== kindOf(node)) {
         this.away.set(node.name, kindOf(node));
         yield [`${node.name} ${setback}`, true];
-      } else if (takesPart(node) && node.doubtedSince === undefined && this.away.delete(node.name)) {
+      } else if (!setback && takesPart(node) && node.doubtedSince === undefined && this.away.delete(node.name)) {
         yield [`${node.name} is active again`, false];
       }
     }

@@ -1,16 +1,20 @@
 import { useEffect, useRef } from "preact/hooks";
 
+import { ActionStatus } from "../view/action";
 import { propose } from "../view/command";
 import { bytes, count, seconds } from "../view/units";
 import type { AgreedNode } from "./agreement";
-import { faults, setFault } from "./live";
-import { describeRoundTrips, promotion } from "./placement";
+import { useFaultAction } from "./faults";
+import { faults } from "./live";
+import { describeRoundTrips } from "./placement";
+import { promotion, removal, transfer } from "./proposals";
 import { describeModule, describeWork, type NodeStatus, stateOf } from "./status";
 
 /** The details of one node, and what can be done with it. */
 export function Details({ node, style, close }: { node: AgreedNode; style: Record<string, string>; close: () => void }) {
   const { name, status } = node;
   const faulty = faults.value?.nodes[name];
+  const [action, setFault] = useFaultAction();
   const panel = useRef<HTMLElement>(null);
   useEffect(() => {
     const closeOnEscape = ({ key }: KeyboardEvent) => key === "Escape" && !document.querySelector("dialog[open]") && close();
@@ -28,31 +32,36 @@ export function Details({ node, style, close }: { node: AgreedNode; style: Recor
       </header>
       {faulty && (
         <div class="row">
-          <button type="button" disabled={faulty.is_dead} aria-pressed={faulty.is_frozen} onClick={() => setFault({ node: name, freeze: !faulty.is_frozen })}>
+          <button type="button" disabled={faulty.is_dead || action.isRunning} aria-pressed={faulty.is_frozen} onClick={() => setFault({ node: name, freeze: !faulty.is_frozen })}>
             {faulty.is_frozen ? "Let it continue" : "Freeze"}
           </button>
-          <label>
-            Slow down{" "}
-            <select value={faulty.delay_ms} onChange={({ currentTarget }) => setFault({ node: name, delay_ms: Number(currentTarget.value) })}>
-              {[0, 20, 50, 100].map((ms) => (
-                <option key={ms} value={ms}>
-                  {ms === 0 ? "no delay" : `by ${ms} ms`}
-                </option>
-              ))}
-            </select>
-          </label>
-          <label>
-            Clock{" "}
-            <select value={faulty.clock_ahead_s} onChange={({ currentTarget }) => setFault({ node: name, clock_ahead_s: Number(currentTarget.value) })}>
-              {[[-3_600, "an hour behind"], [0, "right"], [60, "a minute ahead"], [3_600, "an hour ahead"]].map(([ahead, text]) => (
-                <option key={ahead} value={ahead}>
-                  {text}
-                </option>
-              ))}
-            </select>
-          </label>
+          {faults.value?.has_proxies && (
+            <>
+              <label>
+                Slow down{" "}
+                <select disabled={action.isRunning} value={faulty.delay_ms} onChange={({ currentTarget }) => setFault({ node: name, delay_ms: Number(currentTarget.value) })}>
+                  {[0, 20, 50, 100].map((ms) => (
+                    <option key={ms} value={ms}>
+                      {ms === 0 ? "no delay" : `by ${ms} ms`}
+                    </option>
+                  ))}
+                </select>
+              </label>
+              <label>
+                Clock{" "}
+                <select disabled={action.isRunning} value={faulty.clock_ahead_s} onChange={({ currentTarget }) => setFault({ node: name, clock_ahead_s: Number(currentTarget.value) })}>
+                  {[[-3_600, "an hour behind"], [0, "right"], [60, "a minute ahead"], [3_600, "an hour ahead"]].map(([ahead, text]) => (
+                    <option key={ahead} value={ahead}>
+                      {text}
+                    </option>
+                  ))}
+                </select>
+              </label>
+            </>
+          )}
         </div>
       )}
+      <ActionStatus action={action} />
       {status && node.condition !== "refused" && node.condition !== "blank" && <Actions node={node} />}
       {status ? <Facts node={status} /> : <p class="hint">{node.message}</p>}
     </section>
@@ -102,7 +111,7 @@ function Actions({ node: { name, condition, member, status } }: { node: AgreedNo
         </button>
       )}
       {condition === "follower" && !member?.never_votes && (
-        <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
+        <button type="button" onClick={() => propose(transfer(name))}>
           Make it the primary
         </button>
       )}
@@ -111,7 +120,7 @@ function Actions({ node: { name, condition, member, status } }: { node: AgreedNo
           Take an image
         </button>
       )}
-      <button type="button" class="danger" onClick={() => propose({ title: `Remove ${name} for good`, command: ["member", "remove", name], text: "No request is lost. Stop the node afterwards.", isDangerous: true })}>
+      <button type="button" class="danger" onClick={() => propose(removal(name))}>
         Remove
       </button>
     </div>

@@ -4,11 +4,13 @@ import { signal } from "@preact/signals";
 import type { RefObject } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
+import { ActionStatus } from "../view/action";
 import { bytes, count } from "../view/units";
 import { type AgreedNode, type Agreement, isCut, isDown, nodeOf, takesPart, takesWrites } from "./agreement";
 import { Details } from "./details";
+import { useFaultAction } from "./faults";
 import { type Box, CLIENTS, layOut } from "./layout";
-import { faults, rates, setFault } from "./live";
+import { faults, rates } from "./live";
 import { describePlacement } from "./placement";
 import { averageRate } from "./rates";
 
@@ -119,25 +121,29 @@ const isAwaited = ({ nodes, epoch, delayMs }: Agreement, name: string) =>
 function Card({ node, now, style }: { node: AgreedNode; now: Agreement; style: Record<string, string> }) {
   const { name, condition } = node;
   const faulty = faults.value?.nodes[name];
+  const [action, setFault] = useFaultAction();
   const handicaps = [faulty?.delay_ms && `${faulty.delay_ms} ms slower`, faulty?.clock_ahead_s && "wrong clock"].filter(Boolean).join(", ");
   const notes = [describePlacement(node), (takesPart(node) && handicaps) || progressOf(node, now)];
   const tone = condition === "primary" ? "primary" : takesPart(node) ? "" : isDown(node) || isCut(node) ? "dead" : "waiting";
   return (
-    <li class={`node ${tone}`} style={style}>
+    <li class={`node ${tone}`} style={style} aria-busy={action.isRunning}>
       <button type="button" class="face" aria-expanded={selected.value === name} onClick={() => (selected.value = selected.value === name ? undefined : name)}>
         <strong>{name}</strong> <span class="role">{roleOf(node, now)}</span>
         <small>{notes.filter(Boolean).join(", ")}</small>
       </button>
       {faulty && (
         <div class="breakers">
-          <button type="button" class={condition === "primary" ? "danger" : ""} onClick={() => setFault({ node: name, kill: !faulty.is_dead })}>
+          <button type="button" class={condition === "primary" ? "danger" : ""} disabled={action.isRunning} onClick={() => setFault({ node: name, kill: !faulty.is_dead })}>
             {faulty.is_dead ? "Start" : "Kill"}<span class="unseen"> {name}</span>
           </button>
-          <button type="button" disabled={faulty.is_dead} aria-pressed={faulty.is_disconnected} onClick={() => setFault({ node: name, disconnect: !faulty.is_disconnected })}>
-            {faulty.is_disconnected ? "Connect" : "Disconnect"}<span class="unseen"> {name}</span>
-          </button>
+          {faults.value?.has_proxies && (
+            <button type="button" disabled={faulty.is_dead || action.isRunning} aria-pressed={faulty.is_disconnected} onClick={() => setFault({ node: name, disconnect: !faulty.is_disconnected })}>
+              {faulty.is_disconnected ? "Connect" : "Disconnect"}<span class="unseen"> {name}</span>
+            </button>
+          )}
         </div>
       )}
+      {action.error && <ActionStatus action={action} />}
     </li>
   );
 }

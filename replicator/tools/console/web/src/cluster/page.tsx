@@ -1,17 +1,18 @@
 import { useState } from "preact/hooks";
 
 import { History } from "../history/page";
+import { ActionStatus } from "../view/action";
 import { type Agreement, type Service, takesPart, takesWrites } from "./agreement";
 import { Diagram } from "./diagram";
-import { cluster, faults, loadSince, rates, setFault, trouble } from "./live";
+import { useFaultAction } from "./faults";
+import { cluster, faults, loadSince, rates, trouble } from "./live";
 import { explainRate } from "./rates";
 import { Events, Timeline } from "./timeline";
 import { Troubles } from "./troubles";
 
 export function ClusterPage() {
   const now = cluster.value;
-  // Without new samples, the last picture of the cluster may be wrong.
-  if (!now || trouble.value) return <main class="waiting">{trouble.value ? <p class="error" role="alert">{trouble.value}</p> : <p>Asking the nodes…</p>}</main>;
+  if (!now) return <main class="waiting">{trouble.value ? <p class="error" role="alert">{trouble.value}</p> : <p>Asking the nodes…</p>}</main>;
   return (
     <main>
       <Headline now={now} />
@@ -80,12 +81,13 @@ const loadAt = (step: string) => Math.min(LOAD_MAX, Number(step) ** 2);
 /** The demo's button for the primary, and its slider for the load. */
 function Breakers({ now: { primary } }: { now: Agreement }) {
   const { nodes, load } = faults.value!;
+  const [action, setFault] = useFaultAction();
   // The load under the finger, until the demo has it. Otherwise each sample would move the slider back.
   const [dragged, drag] = useState<number>();
   const shown = dragged ?? load ?? 0;
   return (
-    <div class="toolbar">
-      <button type="button" class="kill" disabled={!primary || nodes[primary]?.is_dead !== false} onClick={() => setFault({ node: primary!, kill: true })}>
+    <div class="toolbar" aria-busy={action.isRunning}>
+      <button type="button" class="kill" disabled={action.isRunning || !primary || nodes[primary]?.is_dead !== false} onClick={() => setFault({ node: primary!, kill: true })}>
         {primary ? `Kill ${primary}, the primary` : "Kill the primary"}
       </button>
       <p class="hint">A killed node comes back after five seconds.</p>
@@ -102,6 +104,7 @@ function Breakers({ now: { primary } }: { now: Agreement }) {
           />
         </label>
       )}
+      {action.error && <ActionStatus action={action} />}
     </div>
   );
 }

@@ -10,10 +10,3 @@ export const describePlacement = ({ member }: AgreedNode) =>
 
 export const describeRoundTrips = ({ round_trips }: NodeStatus) =>
   round_trips.map(({ node_id, round_trip_us }) => `${node_id} ${seconds(round_trip_us / 1e6)}`).join(", ");
-
-/** The command that gives a vote to a replica without one. */
-export const promotion = (name: string) => ({
-  title: `Give ${name} a vote`,
-  command: ["member", "promote", name],
-  text: "The node then counts for the majority, so writes may wait for it.",
-});

@@ -1,7 +1,8 @@
 import { useState } from "preact/hooks";
 
+import type { Command } from "../api";
 import { eventText, type PushedEvent } from "../requests/request";
-import { useStream } from "../view/answer";
+import { useFollow } from "../view/load";
 import { cut, when } from "../view/units";
 
 const SHOWN_MAX = 50;
@@ -10,42 +11,34 @@ const TEXT_MAX = 500;
 /** The events of topics, as subscribers get them. */
 export function EventList() {
   const [topics, setTopics] = useState("");
-  const [events, setEvents] = useState<{ number: number; time: number; event: PushedEvent & { topic: string } }[]>([]);
-  const [failure, setFailure] = useState("");
-  const stream = useStream();
-  const listen = () => {
-    setFailure("");
-    const take = (output: unknown) => {
-      const event = output as PushedEvent & { topic: string };
-      setEvents((events) => [{ number: (events[0]?.number ?? 0) + 1, time: Date.now(), event }, ...events].slice(0, SHOWN_MAX));
-    };
-    stream.start(["listen", ...topics.split(/[\s,]+/).filter(Boolean)], take).catch((error: Error) => setFailure(error.message));
-  };
+  const [command, listen] = useState<Command>();
+  const { outputs: events, notes, error } = useFollow<PushedEvent & { topic: string }>(command, SHOWN_MAX);
   return (
-    <>
+    <section aria-label="Events">
       <h2>Events</h2>
       <form
         class="row"
         onSubmit={(event) => {
           event.preventDefault();
-          if (stream.isRunning) stream.stop();
-          else listen();
+          listen(command ? undefined : ["listen", "--", ...topics.split(/[\s,]+/).filter(Boolean)]);
         }}
       >
         <input class="grows" required value={topics} placeholder="Topics, such as seats" aria-label="Topics" onInput={({ currentTarget }) => setTopics(currentTarget.value)} />
-        <button type="submit">{stream.isRunning ? "Stop" : "Listen"}</button>
+        <button type="submit">{command ? "Stop" : "Listen"}</button>
       </form>
-      {failure && <p class="error">{failure}</p>}
-      {stream.isRunning && events.length === 0 && <p class="hint">New events appear here.</p>}
+      {command && error && <p class="error" role="alert">{error}</p>}
+      {command && notes.map((note, place) => <p key={place} class="hint">{note}</p>)}
+      {command && !error && events.length === 0 && <p class="hint">New events appear here.</p>}
       {events.length > 0 && (
         <ol class="json" aria-live="polite">
-          {events.map(({ number, time, event }) => (
+          {events.map(({ number, time, output }) => (
             <li key={number}>
-              <time>{when(time)}</time> <span class="key">{event.topic}</span> {cut(eventText(event), TEXT_MAX)}
+              <time>{when(time)}</time> <span class="key">{output.topic}</span> {cut(eventText(output), TEXT_MAX)}
             </li>
           ))}
         </ol>
       )}
-    </>
+      {(events[0]?.number ?? 0) > SHOWN_MAX && <p class="hint">Only the last {SHOWN_MAX} events are shown.</p>}
+    </section>
   );
 }

@@ -1,76 +1,56 @@
 import { useState } from "preact/hooks";
 
-import { ask, type Command } from "../api";
-import { useStream } from "../view/answer";
+import { ask, change, type Command } from "../api";
+import { ActionStatus, useAction } from "../view/action";
 import { CommandText } from "../view/command";
+import { useFollow } from "../view/load";
 import { Tree } from "../view/tree";
-import { answerOf, type Argument, fieldOf, type Method, type MethodAnswer, requestOf, type Schema } from "./methods";
-
-interface Props {
-  method: Method;
-  types: Record<string, Schema>;
-  /** Is called after the method may have changed the state. */
-  called: () => void;
-}
+import { answerOf, type Argument, fieldOf, type Method, type Schema, wordsOf } from "./methods";
 
 /** A form that calls a method, as any user. The page can follow the answer of a query while the data changes. */
-export function MethodForm({ method, types, called }: Props) {
-  const [texts, setTexts] = useState<Record<string, string>>({});
+export function MethodForm({ method, types }: { method: Method; types: Record<string, Schema> }) {
+  const [texts, setTexts] = useState(new Map<string, string>());
   const [user, setUser] = useState("");
-  const [answer, setAnswer] = useState<MethodAnswer>();
-  const stream = useStream();
+  const [followedCommand, follow] = useState<Command>();
+  const followed = useFollow(followedCommand, 1);
+  const call = useAction();
   const isQuery = method.kind === "query";
-  const command = (...flags: string[]): Command => [
-    isQuery ? "query" : "call",
-    ...(user ? ["--user", user] : []),
-    ...flags,
-    requestOf(method, types, texts),
-  ];
-  const send = async (isLive: boolean) => {
-    stream.stop();
-    try {
-      if (isLive) await stream.start(command("--watch"), (output) => setAnswer(answerOf(output)));
-      else setAnswer(answerOf(await ask(command())));
-    } catch (error) {
-      setAnswer({ error: (error as Error).message });
-    }
-    if (!isQuery) called();
-  };
-  let typed: Command | undefined;
-  try {
-    typed = command();
-  } catch {
-    // A field has no valid value yet.
-  }
+  const command = (...flags: string[]): Command => [isQuery ? "query" : "call", ...(user ? [`--user=${user}`] : []), ...flags, "--", ...wordsOf(method, texts)];
+  const output = followedCommand ? !followed.error && followed.outputs[0]?.output : call.done?.value;
+  const answer = output ? answerOf(output) : undefined;
+  const error = answer && "error" in answer ? answer.error : followedCommand && followed.error;
   return (
     <form
       class="method"
       onSubmit={(event) => {
         event.preventDefault();
-        void send(false);
+        follow(undefined);
+        void call.start((options) => (isQuery ? ask : change)(command(), options));
       }}
     >
       {method.doc && <p>{method.doc}</p>}
       {method.arguments.map((argument) => (
-        <Input key={argument.name} argument={argument} types={types} text={texts[argument.name] ?? ""} setText={(text) => setTexts((texts) => ({ ...texts, [argument.name]: text }))} />
+        <Input key={argument.name} argument={argument} types={types} text={texts.get(argument.name) ?? ""} setText={(text) => setTexts((texts) => new Map(texts).set(argument.name, text))} />
       ))}
       <label class="field">
         As user
         <input value={user} placeholder="yourself, or for example account:ann" onInput={({ currentTarget }) => setUser(currentTarget.value.trim())} />
       </label>
       <div class="row">
-        <button type="submit" class="primary">
+        <button type="submit" class="primary" disabled={call.isRunning}>
           {isQuery ? "Ask" : "Send"}
         </button>
         {isQuery && (
-          <button type="button" aria-pressed={stream.isRunning} onClick={() => (stream.isRunning ? stream.stop() : send(true))}>
-            {stream.isRunning ? "Stop following" : "Follow the answer"}
+          <button type="button" aria-pressed={followedCommand !== undefined} onClick={() => follow(followedCommand ? undefined : command("--watch"))}>
+            {followedCommand ? "Stop following" : "Follow the answer"}
           </button>
         )}
       </div>
-      {answer && "error" in answer && (
+      {!followedCommand && <ActionStatus action={call} />}
+      {followedCommand && followed.notes.map((note, place) => <p key={place} class="hint">{note}</p>)}
+      {error && (
         <p class="error" role="alert">
-          {answer.error}
+          {error}
         </p>
       )}
       {answer && "value" in answer && (
@@ -78,7 +58,7 @@ export function MethodForm({ method, types, called }: Props) {
           <Tree value={answer.value} />
         </div>
       )}
-      {typed && <CommandText command={typed} />}
+      <CommandText command={command()} />
     </form>
   );
 }
@@ -92,14 +72,6 @@ interface InputProps {
 
 function Input({ argument: { name, schema, required }, types, text, setText }: InputProps) {
   const { kind, choices } = fieldOf(schema, types);
-  if (kind === "boolean") {
-    return (
-      <label class="check">
-        <input type="checkbox" checked={text === "true"} onChange={({ currentTarget }) => setText(String(currentTarget.checked))} />
-        {name}
-      </label>
-    );
-  }
   return (
     <label class="field">
       <span>

@@ -32,45 +32,29 @@ export interface Interface {
 }
 
 export interface Field {
-  kind: "text" | "number" | "boolean" | "choice" | "json";
+  kind: "text" | "number" | "choice" | "json";
   choices: string[];
 }
 
-/** Chooses how people enter a value of a type. */
+/** Chooses how people enter a value of a type. A boolean is a choice, because a checkbox can't be left empty. */
 export function fieldOf(schema: Schema, types: Record<string, Schema>): Field {
   const resolved = schema.$ref ? types[schema.$ref.replace("#/$defs/", "")] ?? {} : schema;
   const variants = resolved.anyOf?.filter(({ type }) => type !== "null");
   if (variants?.length === 1) return fieldOf(variants[0]!, types);
   if (resolved.enum?.every((choice) => typeof choice === "string")) return { kind: "choice", choices: resolved.enum as string[] };
   const names = [resolved.type ?? []].flat().filter((name) => name !== "null");
-  const kinds: Record<string, Field["kind"]> = { string: "text", integer: "number", number: "number", boolean: "boolean" };
-  return { kind: (names.length === 1 && kinds[names[0]!]) || "json", choices: [] };
+  if (names.join() === "boolean") return { kind: "choice", choices: ["true", "false"] };
+  const kinds: Record<string, Field["kind"]> = { string: "text", integer: "number", number: "number" };
+  return { kind: kinds[names.join()] ?? "json", choices: [] };
 }
 
 /**
- * Encodes a call as JSON, from the texts in its form. Numbers keep all digits that were typed. Empty optional fields are
- * left out.
+ * Returns the method and its arguments as the words of `replicator call`, which parses the `texts` as they were typed.
+ * Empty optional fields are left out.
  */
-export function requestOf(method: Method, types: Record<string, Schema>, texts: Record<string, string>) {
-  const parts = method.arguments.flatMap(({ name, schema, required }) => {
-    const { kind } = fieldOf(schema, types);
-    const text = texts[name] ?? "";
-    if (text === "" && !required && kind !== "boolean") return [];
-    return [`${JSON.stringify(name)}:${encode(kind, text, name)}`];
-  });
-  return `{${JSON.stringify(method.name)}:{${parts.join(",")}}}`;
-}
-
-function encode(kind: Field["kind"], text: string, name: string) {
-  if (kind === "text" || kind === "choice") return JSON.stringify(text);
-  if (kind === "boolean") return text === "true" ? "true" : "false";
-  try {
-    const value = JSON.parse(text) as unknown;
-    if (kind === "json" || typeof value === "number") return text.trim();
-  } catch {
-    // The error below says what is expected.
-  }
-  throw new Error(`${name} must be ${kind === "number" ? "a number" : "JSON"}.`);
+export function wordsOf(method: Method, texts: ReadonlyMap<string, string>) {
+  const given = method.arguments.filter(({ name, required }) => required || texts.get(name));
+  return [method.name, ...given.map(({ name }) => `--${name}=${texts.get(name) ?? ""}`)];
 }
 
 export type MethodAnswer = { value: unknown } | { error: string };

@@ -1,41 +1,39 @@
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 
 import { cluster } from "../cluster/live";
 import { describeModule } from "../cluster/status";
-import { useAnswer } from "../view/answer";
+import { LoadStatus, useOutput } from "../view/load";
 import { EventList } from "./events";
 import { MethodForm } from "./form";
 import type { Interface } from "./methods";
 import { SqlTables } from "./sql";
 import { State } from "./state";
 
-export function DataPage() {
-  const [calls, setCalls] = useState(0);
-  const called = () => setCalls((calls) => calls + 1);
-  return (
-    <main>
-      <SqlTables changed={called} />
-      <State calls={calls} />
-      <div class="pair">
-        <Methods called={called} />
-        <section aria-label="Events">
-          <EventList />
-        </section>
-      </div>
-    </main>
-  );
-}
+export const DataPage = () => (
+  <main>
+    <SqlTables />
+    <State />
+    <div class="pair">
+      <Methods />
+      <EventList />
+    </div>
+  </main>
+);
 
 /** Forms for the methods of a service. */
-function Methods({ called }: { called: () => void }) {
-  const service = useAnswer<Interface | null>(["module", "interface"]);
+function Methods() {
+  const service = useOutput<Interface>(["module", "interface"]);
+  // The form outlives a failed load, because it holds the operator's input and the outcome of the last call.
+  const described = useRef<Interface>(undefined);
+  const hasNoMethods = service.error?.includes("doesn't describe its methods");
+  described.current = hasNoMethods ? undefined : (service.value ?? described.current);
   const [chosen, choose] = useState("");
-  const methods = service.value?.methods ?? [];
+  const methods = described.current?.methods ?? [];
   const method = methods.find(({ name }) => name === chosen) ?? methods[0];
   return (
     <section aria-label="Methods">
       <h2>Methods</h2>
-      {service.error?.includes("doesn't describe its methods") ? <NoMethods /> : service.error && <p class="error">{service.error}</p>}
+      {hasNoMethods ? <NoMethods /> : <LoadStatus load={service} />}
       {method && (
         <>
           <label class="field">
@@ -48,7 +46,7 @@ function Methods({ called }: { called: () => void }) {
               ))}
             </select>
           </label>
-          <MethodForm key={method.name} method={method} types={service.value!.$defs} called={called} />
+          <MethodForm key={method.name} method={method} types={described.current!.$defs} />
         </>
       )}
     </section>

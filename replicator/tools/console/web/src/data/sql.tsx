@@ -1,10 +1,11 @@
 // The SQL tables of a service: their schema, and a field for statements.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import { ask, type Command } from "../api";
-import { useAnswer } from "../view/answer";
+import { ActionStatus, useAction } from "../view/action";
 import { CommandText, propose } from "../view/command";
+import { LoadStatus, useOutput } from "../view/load";
 import { count, cut } from "../view/units";
 import { type Rows, selectAll, textOfCell } from "./statements";
 
@@ -14,73 +15,61 @@ interface Schema {
   migrations: string[];
 }
 
-/** The result of the statement `sql`. */
-interface Outcome {
-  sql: string;
-  rows?: Rows;
-  error?: string;
-}
-
-const ROWS_MAX = 100;
+/** How many rows are shown at first. */
+const ROWS = 100;
 /** How many characters of a value a cell shows, and how many its tooltip. */
 const [CELL_MAX, TITLE_MAX] = [80, 2_000];
 
-const commandOf = (sql: string, ...flags: string[]): Command => ["sql", ...flags, "--limit", String(ROWS_MAX), sql];
+const commandOf = (sql: string, limit: number, ...flags: string[]): Command => ["sql", ...flags, `--limit=${limit}`, "--", sql];
 
-/** Shows nothing for a module without tables. `changed` is called after a statement has changed the data. */
-export function SqlTables({ changed }: { changed: () => void }) {
-  const schema = useAnswer<Schema>(["sql", "--tables"]);
+/** Shows nothing for a module without tables. */
+export function SqlTables() {
+  const schema = useOutput<Schema>(["sql", "--tables"]);
   const [chosen, choose] = useState("");
   const [sql, setSql] = useState("");
-  const [outcome, setOutcome] = useState<Outcome>();
-  const [isRunning, setRunning] = useState(false);
-  const ending = useRef<AbortController>(undefined);
-  useEffect(() => () => ending.current?.abort(), []);
-  if (!schema.value) return null;
+  /** The statement whose result is shown. If the operator has confirmed it as a change, `written` is that result. */
+  const [shown, show] = useState<{ sql: string; written?: Rows }>();
+  const query = useAction<Rows>();
+  if (schema.error?.includes("the module has no tables") || (!schema.value && !schema.error && !sql)) return null;
 
-  const read = async (sql: string) => {
-    ending.current?.abort();
-    const { signal } = (ending.current = new AbortController());
-    setRunning(true);
-    const result = await ask<Rows>(commandOf(sql), { signal }).then(
-      (rows) => ({ rows }),
-      (error: Error) => ({ error: error.message }),
-    );
-    if (signal.aborted) return;
-    setOutcome({ sql, ...result });
-    setRunning(false);
-  };
-  const write = (sql: string) =>
-    propose({
+  const read = (sql: string, limit = ROWS) =>
+    query.start((options) => {
+      show({ sql });
+      return ask(commandOf(sql, limit), options);
+    });
+  const write = (sql: string) => {
+    // From here on only the dialog knows whether the statement has run.
+    show(undefined);
+    propose<Rows>({
       title: "Change the data",
-      command: commandOf(sql, "--write"),
-      acceptingLosses: commandOf(sql, "--write", "--yes"),
+      command: commandOf(sql, ROWS, "--write"),
+      acceptingLosses: commandOf(sql, ROWS, "--write", "--yes"),
       text: "The statements run on all replicas, as one transaction, without the rules of the service's methods. They can't be undone.",
       isDangerous: true,
-      describeResult: (result) => `Changed rows: ${count((result as Rows).changes)}.`,
-      done: (result) => {
-        setOutcome({ sql, rows: result as Rows });
-        schema.reload();
-        changed();
-      },
+      describeResult: ({ changes }) => `Done. Changed rows: ${count(changes)}.`,
+      done: (written) => show({ sql, written }),
     });
+  };
   const open = (name: string) => {
     choose(name);
     setSql(selectAll(name));
     void read(selectAll(name));
   };
-  const { tables, migrations } = schema.value;
+  const { tables = [], migrations = [] } = schema.value ?? {};
   const table = tables.find(({ name }) => name === chosen);
-  const wouldWrite = outcome?.error?.includes("--write");
+  const isQuery = shown !== undefined && !shown.written;
+  const rows = isQuery ? query.done?.value : shown?.written;
+  const wouldWrite = isQuery && query.error?.message.includes("Give --write");
   return (
-    <section aria-label="SQL" class="sql" aria-busy={isRunning}>
+    <section aria-label="SQL" class="sql" aria-busy={query.isRunning}>
       <div class="row">
         <h2>SQL</h2>
         <p class="hint grows">{migrations.length > 0 && `The last migration is ${migrations.at(-1)}.`}</p>
       </div>
+      <LoadStatus load={schema} />
       <div class="collections" role="group" aria-label="Tables">
         {tables.map(({ name, kind }) => (
-          <button key={name} type="button" aria-pressed={name === chosen} onClick={() => open(name)}>
+          <button key={name} type="button" aria-pressed={name === chosen} disabled={query.isRunning} onClick={() => open(name)}>
             {name} {kind !== "table" && <small>{kind}</small>}
           </button>
         ))}
@@ -104,26 +93,34 @@ export function SqlTables({ changed }: { changed: () => void }) {
           onKeyDown={({ key, ctrlKey, metaKey, currentTarget }) => key === "Enter" && (ctrlKey || metaKey) && currentTarget.form!.requestSubmit()}
         />
         <div class="row">
-          <button type="submit" class="primary" title="Ctrl+Enter">
+          <button type="submit" class="primary" title="Ctrl+Enter" disabled={query.isRunning}>
             Ask
           </button>
-          {wouldWrite && outcome?.sql === sql && (
+          {query.isRunning && (
+            <button type="button" onClick={query.stop}>
+              Stop
+            </button>
+          )}
+          {wouldWrite && shown.sql === sql && (
             <button type="button" class="danger" onClick={() => write(sql)}>
               Change the data…
             </button>
           )}
-          <p class="hint grows" role="status">
-            {isRunning ? "Running…" : wouldWrite ? "This would change the data, so it was not executed." : outcome?.rows && describe(outcome.rows)}
-          </p>
+          {(wouldWrite || rows) && (
+            <p class="hint grows" role="status">
+              {rows ? describe(rows) : "This would change the data, so it was not executed."}
+            </p>
+          )}
+          {isQuery && rows?.is_cut && (
+            <button type="button" onClick={() => read(shown.sql, 3 * rows.rows.length)}>
+              Show more
+            </button>
+          )}
         </div>
       </form>
-      {outcome?.error && !wouldWrite && (
-        <p class="error" role="alert">
-          {outcome.error}
-        </p>
-      )}
-      {outcome?.rows && outcome.rows.columns.length > 0 && <RowTable rows={outcome.rows} />}
-      {sql && <CommandText command={commandOf(sql)} />}
+      {isQuery && !wouldWrite && <ActionStatus action={query} />}
+      {rows && rows.columns.length > 0 && <RowTable rows={rows} />}
+      {sql && <CommandText command={commandOf(sql, ROWS)} />}
     </section>
   );
 }

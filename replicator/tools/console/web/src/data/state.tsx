@@ -1,12 +1,13 @@
-import { useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { post } from "../api";
-import { useLoaded } from "../view/answer";
+import { ask, download, exportState } from "../api";
+import { ActionStatus, useAction } from "../view/action";
 import { CommandText } from "../view/command";
+import { LoadStatus, useLoad } from "../view/load";
 import { count, when } from "../view/units";
 import { type Collection, Table } from "./table";
 
-/** An export of the state, which the console keeps. */
+/** The output of `replicator export`, and the `id` by which the console serves its rows. */
 interface Export {
   id: string;
   log_index: number;
@@ -18,20 +19,13 @@ interface Export {
 const FIELDS = "_fields";
 const NO_STATE = "This module keeps its state in a form of its own, which only its clients can read.";
 
-/** The collections of the state, as of now or of an earlier log index. They are loaded again after each of the `calls`. */
-export function State({ calls }: { calls: number }) {
+/** The collections of the state, as of now or of an earlier log index. */
+export function State() {
   const [until, setUntil] = useState("");
-  const [refreshes, setRefreshes] = useState(0);
   const [chosen, choose] = useState("");
-  // Only a call and the button ask for a new export. A look at the page is content with a recent one.
-  const loadedVersion = useRef(0);
-  const version = calls + refreshes;
-  const { value, error, isLoading } = useLoaded(`${until} ${version}`, async (signal) => {
-    const state = await post<Export>("api/state", { log_index: until ? Number(until) : null, refresh: version !== loadedVersion.current }, signal);
-    loadedVersion.current = version;
-    return state;
-  });
-  const at = value?.log_index ?? Number(until);
+  const load = useLoad(until, (signal) => exportState<Export>(until || null, signal));
+  const { value, error, isLoading } = load;
+  const at = Number(until || value?.log_index);
   const collections = value?.collections ?? [];
   const largest = collections.filter(({ name }) => name !== FIELDS).toSorted((a, b) => b.rows * b.columns.length - a.rows * a.columns.length)[0];
   const collection = collections.find(({ name }) => name === chosen) ?? largest ?? collections[0];
@@ -49,19 +43,19 @@ export function State({ calls }: { calls: number }) {
         <h2>State</h2>
         <p class="hint grows">{isLoading ? "Reading the state…" : value && `after entry ${count(at)}, at ${when(value.time_us / 1_000)}`}</p>
         <span class="steps">
-          <button type="button" aria-label="One entry earlier" disabled={at <= 1} onClick={() => setUntil(String(at - 1))}>
+          <button type="button" aria-label="One entry earlier" disabled={!(at > 1)} onClick={() => setUntil(String(at - 1))}>
             ‹
           </button>
-          <input inputMode="numeric" value={until} placeholder="latest" aria-label="After log entry" onChange={({ currentTarget }) => setUntil(currentTarget.value.replace(/\D/g, ""))} />
-          <button type="button" aria-label="One entry later" disabled={!until} onClick={() => setUntil(String(at + 1))}>
+          <input inputMode="numeric" value={until} placeholder="entry" aria-label="After log entry" onChange={({ currentTarget }) => setUntil(currentTarget.value.trim())} />
+          <button type="button" aria-label="One entry later" disabled={!until || !(at >= 0)} onClick={() => setUntil(String(at + 1))}>
             ›
           </button>
         </span>
-        <button type="button" onClick={() => (until ? setUntil("") : setRefreshes(refreshes + 1))}>
+        <button type="button" onClick={() => (until ? setUntil("") : load.reload())}>
           {until ? "Latest" : "Refresh"}
         </button>
       </form>
-      {error && <p class="error">{error}</p>}
+      {error && <LoadStatus load={load} />}
       {value && !collection && <p class="hint">The state is empty.</p>}
       {value && collection && (
         <>
@@ -73,9 +67,38 @@ export function State({ calls }: { calls: number }) {
             ))}
           </div>
           <Table key={collection.name} state={value.id} collection={collection} />
-          <CommandText command={["export", collection.name, ...(until ? ["--index", until] : [])]} />
+          <Downloads key={`download ${collection.name}`} name={collection.name} flags={until ? [`--index=${value.log_index}`] : []} />
         </>
       )}
     </section>
+  );
+}
+
+/** Spreadsheets in languages with a decimal comma expect semicolons between the cells. */
+const CSV_FLAGS = ["--format=csv", ...((1.5).toLocaleString().includes(",") ? ["--semicolons"] : [])];
+
+/** Buttons that download what `replicator export` writes for the collection `name`. */
+function Downloads({ name, flags }: { name: string; flags: string[] }) {
+  const action = useAction();
+  const save = (extension: string, ...format: string[]) =>
+    action.start(async (options) => {
+      const file = `${crypto.randomUUID()}.${extension}`;
+      await ask(["export", ...flags, ...format, `--file=${file}`, "--", name], options);
+      download(file, `${name}.${extension}`);
+    });
+  return (
+    <>
+      <div class="row">
+        <span class="hint">Download all rows as</span>
+        <button type="button" disabled={action.isRunning} onClick={() => save("csv", ...CSV_FLAGS)}>
+          CSV
+        </button>
+        <button type="button" disabled={action.isRunning} onClick={() => save("jsonl")}>
+          JSON lines
+        </button>
+      </div>
+      <ActionStatus action={action} running="Exporting…" />
+      <CommandText command={["export", ...flags, "--", name]} />
+    </>
   );
 }

@@ -4,7 +4,7 @@ import { Fragment } from "preact";
 import { useEffect, useState } from "preact/hooks";
 
 import { post } from "../api";
-import { useLoaded } from "../view/answer";
+import { LoadStatus, useLoad } from "../view/load";
 import { Tree } from "../view/tree";
 import { count, cut } from "../view/units";
 import { inWords } from "../view/words";
@@ -30,8 +30,6 @@ const PAGE_ROWS = 25;
 const CELL_MAX = 80;
 /** How long the filter waits for the next key. */
 const TYPING_MS = 300;
-/** Spreadsheets in languages with a decimal comma expect semicolons between the cells. */
-const CSV = (1.5).toLocaleString().includes(",") ? "csv_with_semicolons" : "csv";
 
 const titleOf = (column: string) => column.replace(/^\$/, "");
 
@@ -49,15 +47,15 @@ export function Table({ state, collection: { name, columns } }: { state: string;
     return () => clearTimeout(timer);
   }, [typed]);
   const request = { state, collection: name, selection };
-  const { value, error, isLoading } = useLoaded(JSON.stringify([request, skip]), async (signal) => ({
+  const load = useLoad(JSON.stringify([request, skip]), async (signal) => ({
     ...(await post<{ total: number; rows: Row[] }>("api/rows", { ...request, skip, limit: PAGE_ROWS }, signal)),
     skip,
   }));
+  const { value, error, isLoading } = load;
   const total = value?.total ?? 0;
   const lastSkip = Math.max(0, Math.ceil(total / PAGE_ROWS) - 1) * PAGE_ROWS;
   // A newer state may have fewer rows.
   useEffect(() => void (value && value.skip > lastSkip && setSkip(lastSkip)), [value]);
-  const download = (format: string) => `api/rows?${encodeURIComponent(JSON.stringify({ ...request, format }))}`;
   const turn = (label: string, sign: string, to: number) => (
     <button type="button" aria-label={label} disabled={to === skip || to < 0 || to > lastSkip} onClick={() => setSkip(to)}>
       {sign}
@@ -72,7 +70,7 @@ export function Table({ state, collection: { name, columns } }: { state: string;
           {columns.map((column) => <option key={column}>in {titleOf(column)}</option>)}
         </select>
       </form>
-      {error && <p class="error">{error}</p>}
+      {error && <LoadStatus load={load} />}
       <div class="scrolled" aria-busy={isLoading}>
         <table class="records">
           <thead>
@@ -102,11 +100,6 @@ export function Table({ state, collection: { name, columns } }: { state: string;
         <p class="hint grows" role="status">
           {isLoading ? "Reading the rows…" : value && (total === 0 ? "No rows" : `${count(skip + 1)} to ${count(skip + value.rows.length)} of ${count(total)}`)}
         </p>
-        {total > 0 && (
-          <p class="hint">
-            Download as <a href={download(CSV)} download={`${name}.csv`}>CSV</a> or <a href={download("jsonl")} download={`${name}.jsonl`}>JSON lines</a>
-          </p>
-        )}
       </div>
     </>
   );

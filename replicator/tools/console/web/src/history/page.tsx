@@ -1,9 +1,10 @@
 // The last hour, which each node keeps in memory.
 
-import { useEffect, useState } from "preact/hooks";
+import { useRef } from "preact/hooks";
 
 import { ask } from "../api";
 import { describeLimit } from "../operate/limit-units";
+import { LoadStatus, useLoad } from "../view/load";
 import { bytes, count, percent, rounded, seconds, span } from "../view/units";
 import { Chart } from "./chart";
 import { append, latest, Metrics, type NodeMetrics } from "./metrics";
@@ -13,37 +14,22 @@ const HOUR_S = 3_600;
 const SLOW_S = "0.128";
 
 export function History() {
-  const [metrics, setMetrics] = useState<Metrics>();
-  const [failure, setFailure] = useState("");
-  useEffect(() => {
-    const ending = new AbortController();
-    let known: NodeMetrics[] = [];
-    const load = async () => {
-      try {
-        const latest = Math.min(...known.map(({ times_ms }) => times_ms.at(-1)!));
-        const last = Math.ceil(Math.min(HOUR_S, (Date.now() - latest) / 1_000 + 60));
-        const command = ["metrics", "--last", String(known.length > 0 ? last : HOUR_S)];
-        const { nodes } = await ask<{ nodes: NodeMetrics[] }>(command, { signal: ending.signal });
-        const answers = nodes.filter(({ times_ms }) => times_ms?.length > 0);
-        known = append(known, answers, Date.now() - HOUR_S * 1_000).filter(({ times_ms }) => times_ms.length > 0);
-        setMetrics(new Metrics(known));
-        setFailure("");
-      } catch (error) {
-        if (!ending.signal.aborted) setFailure((error as Error).message);
-      }
-    };
-    void load();
-    const timer = setInterval(() => void (document.hidden || load()), REFRESH_MS);
-    return () => {
-      clearInterval(timer);
-      ending.abort();
-    };
-  }, []);
+  const known = useRef<NodeMetrics[]>([]);
+  // Each load requests only the samples since the last one.
+  const fetchMetrics = async (signal: AbortSignal) => {
+    const latest = Math.min(...known.current.map(({ times_ms }) => times_ms.at(-1)!));
+    const last = known.current.length > 0 ? Math.ceil(Math.min(HOUR_S, (Date.now() - latest) / 1_000 + 60)) : HOUR_S;
+    const { nodes } = await ask<{ nodes: NodeMetrics[] }>(["metrics", "--last", String(last)], { signal });
+    const answers = nodes.filter(({ times_ms }) => times_ms?.length > 0);
+    known.current = append(known.current, answers, Date.now() - HOUR_S * 1_000).filter(({ times_ms }) => times_ms.length > 0);
+    return new Metrics(known.current);
+  };
+  const load = useLoad("metrics", fetchMetrics, { refreshMs: REFRESH_MS });
   return (
     <section class="history" aria-label="The last hour">
       <h2>The last hour</h2>
-      {failure && <p class="error">{failure}</p>}
-      {metrics && <Charts metrics={metrics} />}
+      <LoadStatus load={load} />
+      {load.value && <Charts metrics={load.value} />}
     </section>
   );
 }

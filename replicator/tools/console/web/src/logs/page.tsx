@@ -1,12 +1,11 @@
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
-import { run } from "../api";
 import { CommandText } from "../view/command";
+import { useLimit } from "../view/list-section";
+import { useFollow } from "../view/load";
 import { count, when } from "../view/units";
 import { visible } from "./text";
 
-const SHOWN_MAX = 200;
-const NOTES_MAX = 5;
 const FILTERS = { level: "Least level, such as warning", method: "Method", user: "User", fault: "Fault's id" };
 
 /** A line of `replicator logs -o json`. */
@@ -23,24 +22,10 @@ interface Line {
 /** The module's log lines and faults from all nodes, newest first. */
 export function LogsPage() {
   const [filter, setFilter] = useState<Record<string, string>>({});
-  const [lines, setLines] = useState<{ number: number; line: Line }[]>([]);
-  const [notes, setNotes] = useState<string[]>([]);
+  const [limit, showMore] = useLimit(200, 2_000);
   const flags = Object.entries(filter).filter(([, value]) => value).map(([name, value]) => `--${name}=${value}`);
-  const command = ["logs", "--follow", `--limit=${SHOWN_MAX}`, ...flags];
-  useEffect(() => {
-    const ending = new AbortController();
-    const note = (text: string) => void (ending.signal.aborted || setNotes((notes) => [...notes, text].slice(-NOTES_MAX)));
-    const follow = async () => {
-      for await (const output of run(command, { signal: ending.signal, note })) {
-        setLines((lines) => [{ number: (lines[0]?.number ?? 0) + 1, line: output as Line }, ...lines].slice(0, SHOWN_MAX));
-      }
-      note("The command has ended. Reload the page to go on.");
-    };
-    setLines([]);
-    setNotes([]);
-    follow().catch((error: Error) => note(error.message));
-    return () => ending.abort();
-  }, [filter]);
+  const command = ["logs", "--follow", `--limit=${limit}`, ...flags];
+  const { outputs: lines, notes, error } = useFollow<Line>(command, limit);
   return (
     <main>
       <section aria-label="Logs">
@@ -53,8 +38,9 @@ export function LogsPage() {
         {notes.map((text, index) => (
           <p key={index} class="hint">{text}</p>
         ))}
-        {lines.length === 0 && <p class="hint">The module's lines and faults appear here.</p>}
-        <table class="requests">
+        {error && <p class="error" role="alert">{error}</p>}
+        {!error && lines.length === 0 && <p class="hint">The module's lines and faults appear here.</p>}
+        <table class="requests logs">
           <thead>
             <tr>
               {["Time", "Level", "Entry", "Method", "User", "Text"].map((title) => (
@@ -63,7 +49,7 @@ export function LogsPage() {
             </tr>
           </thead>
           <tbody>
-            {lines.map(({ number, line }) => (
+            {lines.map(({ number, output: line }) => (
               <tr key={number} class={line.level === "fault" || line.level === "error" ? "bad" : undefined}>
                 <td>{when(line.time_us / 1_000)}</td>
                 <td>{line.level === "fault" ? `fault ${line.fault_id}` : line.level}</td>
@@ -75,6 +61,11 @@ export function LogsPage() {
             ))}
           </tbody>
         </table>
+        {lines.length === limit && (
+          <p class="hint">
+            Only the last {count(limit)} lines are shown. {showMore && <button type="button" class="link" onClick={showMore}>Show more</button>}
+          </p>
+        )}
         <CommandText command={command} />
       </section>
     </main>

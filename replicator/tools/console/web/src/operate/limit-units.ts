@@ -1,22 +1,22 @@
-// What each limit of `replicator limits` means, and the units in which people read and enter it.
+// What each limit of `replicator limits` means, and how its value is written.
 
-/** Names of units, each with its size in the unit of the command line, from the smallest to the largest. */
-export type Units = [name: string, size: number][];
+import { bytes } from "../view/units";
 
-const BYTES: Units = [["bytes", 1], ["KiB", 2 ** 10], ["MiB", 2 ** 20], ["GiB", 2 ** 30]];
-/** The command line counts memory in pages of 64 KiB. */
-const PAGES: Units = [["KiB", 1 / 64], ["MiB", 2 ** 4], ["GiB", 2 ** 14]];
-const TIME: Units = [["ms", 1], ["seconds", 1_000], ["minutes", 60_000], ["hours", 3_600_000], ["days", 86_400_000]];
-const FUEL: Units = [["units", 1], ["million", 1e6], ["billion", 1e9]];
+/** Units as the flags accept them, each with its size, from the largest to the smallest. */
+const UNITS: Record<string, [name: string, size: number][]> = {
+  bytes: [[" GiB", 2 ** 30], [" MiB", 2 ** 20], [" KiB", 2 ** 10], [" B", 1]],
+  ms: [["d", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1_000], ["ms", 1]],
+};
+const PAGE_BYTES = 64 << 10;
 
-const TEXTS: Record<string, [label: string, meaning: string, unit?: string]> = {
-  memory_pages: ["Memory of the module", "Holds the whole state. Each node needs at least twice as much."],
+const TEXTS: Record<string, [label: string, meaning: string]> = {
+  memory_pages: ["Memory of the module", "In pages of 64 KiB. Holds the whole state. Each node needs at least twice as much."],
   apply_fuel: ["Fuel for a request", "Ends a request that computes for too long. One instruction uses about one unit."],
   query_fuel: ["Fuel for a query", "Ends a query that computes for too long."],
   request_bytes: ["Size of a request", "Larger requests are rejected. A change pauses the service like an activation."],
   output_bytes: ["Output of a call", "The response, events and log lines of one call together."],
-  sessions: ["Open sessions", "Each client that writes has one.", "sessions"],
-  session_window: ["Responses kept per session", "How many requests a client can send before it acknowledges their responses.", "responses"],
+  sessions: ["Open sessions", "Each client that writes has one."],
+  session_window: ["Responses kept per session", "How many requests a client can send before it acknowledges their responses."],
   kept_reply_bytes: ["Responses kept for all sessions", "A repeated request gets its first response from here."],
   session_ttl_ms: ["Life of an idle session", "Applies unless the client asks for another time."],
   session_ttl_max_ms: ["Longest life of an idle session", "The most that a client can ask for."],
@@ -27,20 +27,19 @@ const TEXTS: Record<string, [label: string, meaning: string, unit?: string]> = {
   chunk_bytes: ["Piece of a handed-over state", "How much passes between two modules at once."],
 };
 
-/** A limit of a later release has no explanation here, but its name tells its unit. */
-export function describeLimit(name: string): { label: string; meaning: string; units: Units } {
-  const [label, meaning, unit = ""] = TEXTS[name] ?? [name.replaceAll("_", " "), ""];
-  const units = { bytes: BYTES, pages: PAGES, ms: TIME, fuel: FUEL }[name.split("_").at(-1)!] ?? [[unit, 1]];
-  return { label, meaning, units };
+/** A limit of a later release has no explanation here. */
+export function describeLimit(name: string) {
+  const [label, meaning] = TEXTS[name] ?? [name.replaceAll("_", " "), ""];
+  return { label, meaning };
 }
 
-/** Returns the largest unit in which the value has no fraction, so that it is shown exactly. */
-export const unitFor = (value: number, units: Units) => units.findLast(([, size]) => value >= size && Number.isInteger(value / size)) ?? units[0]!;
-
-/** Converts an entered amount to the unit of the command line. Undefined unless it is a positive number. */
-export function parseAmount(text: string, size: number) {
-  // "1,000" means a thousand in some languages, and one in others.
-  if (!/^\d+(\.\d+|,\d{1,2})?$/.test(text.trim())) return undefined;
-  const value = Math.ceil(Number((Number(text.replace(",", ".")) * size).toPrecision(15)));
-  return value > 0 && Number.isSafeInteger(value) ? value : undefined;
+/** Writes a limit's value exactly, in the largest unit that its flag accepts: "8 MiB", "90s" or "100000". */
+export function flagValue(name: string, value: number | bigint) {
+  const exact = BigInt(value);
+  const [unit, size] = UNITS[name.split("_").at(-1)!]?.find(([, size]) => exact % BigInt(size) === 0n) ?? ["", 1];
+  return `${exact / BigInt(size)}${unit}`;
 }
+
+/** Like {@link flagValue}, but also gives the size of memory pages. */
+export const describeValue = (name: string, value: number | bigint) =>
+  name === "memory_pages" ? `${value} pages (${bytes(Number(value) * PAGE_BYTES)})` : flagValue(name, value);

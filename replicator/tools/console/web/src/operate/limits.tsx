@@ -1,9 +1,9 @@
 import { useState } from "preact/hooks";
 
-import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
+import { LIVE, LoadStatus, useOutput } from "../view/load";
 import { percent } from "../view/units";
-import { describeLimit, parseAmount, unitFor } from "./limit-units";
+import { describeLimit, describeValue, flagValue } from "./limit-units";
 
 interface Limit {
   name: string;
@@ -12,53 +12,45 @@ interface Limit {
 }
 
 export function Limits() {
-  const { value, error, reload } = useAnswer<{ limits: Limit[] }>(["limits"]);
+  const load = useOutput<{ limits: Limit[] }>(["limits"], LIVE);
   return (
     <section aria-label="Limits">
       <h2>Limits</h2>
-      {error && <p class="error">{error}</p>}
-      <ul class="list limits">
-        {value?.limits.map((limit) => <Row key={`${limit.name} ${limit.value}`} limit={limit} reload={reload} />)}
-      </ul>
+      <LoadStatus load={load} />
+      <ul class="list limits">{load.value?.limits.map((limit) => <Row key={limit.name} limit={limit} />)}</ul>
     </section>
   );
 }
 
-function Row({ limit: { name, value: exact, used }, reload }: { limit: Limit; reload: () => void }) {
-  const { label, meaning, units } = describeLimit(name);
-  const value = Number(exact);
-  const [unit, size] = unitFor(value, units);
-  const [entered, enter] = useState({ text: String(value / size), unit });
-  const next = parseAmount(entered.text, units.find(([name]) => name === entered.unit)![1]);
+/** The command parses the text as it was typed, and its output says what the limit has become. */
+function Row({ limit: { name, value, used } }: { limit: Limit }) {
+  const { label, meaning } = describeLimit(name);
+  const current = flagValue(name, value);
+  const [typed, setTyped] = useState<string>();
+  const isEdited = typed !== undefined && typed !== current;
   const change = () =>
-    propose({
+    propose<{ limits: Limit[] }>({
       title: `Change the limit: ${label.toLowerCase()}`,
-      command: ["limits", `--${name.replaceAll("_", "-")}`, String(next)],
-      text: `From ${value / size} ${unit} to ${entered.text} ${entered.unit}, on all nodes.`,
-      done: reload,
+      command: ["limits", `--${name.replaceAll("_", "-")}=${typed}`],
+      text: `The limit is ${describeValue(name, value)} now. The change applies to all nodes.`,
+      describeResult: ({ limits }) => `Done. The limit is ${describeValue(name, limits.find((limit) => limit.name === name)!.value)}.`,
+      done: () => setTyped(undefined),
     });
   return (
     <li>
       <span class="grows">
-        {label} {used !== null && <span class="tag">{percent(used / Math.max(1, value))} used</span>}
+        {label} {used !== null && <span class="tag">{percent(used / Math.max(1, Number(value)))} used</span>}
         <small>{meaning}</small>
       </span>
       <form
         class="row"
         onSubmit={(event) => {
           event.preventDefault();
-          if (next !== undefined) change();
+          if (isEdited) change();
         }}
       >
-        <input inputMode="decimal" required value={entered.text} aria-label={label} onInput={({ currentTarget }) => enter({ ...entered, text: currentTarget.value })} />
-        <select aria-label={`${label}: unit`} value={entered.unit} disabled={units.length === 1} onChange={({ currentTarget }) => enter({ ...entered, unit: currentTarget.value })}>
-          {units.map(([name]) => <option key={name}>{name}</option>)}
-        </select>
-        {(entered.text !== String(value / size) || entered.unit !== unit) && (
-          <button type="submit" disabled={next === undefined}>
-            {next === undefined ? "Not a number" : "Change…"}
-          </button>
-        )}
+        <input required value={typed ?? current} aria-label={label} onInput={({ currentTarget }) => setTyped(currentTarget.value)} />
+        {isEdited && <button type="submit">Change…</button>}
       </form>
     </li>
   );

@@ -1,13 +1,16 @@
 import { useState } from "preact/hooks";
 
-import { cluster } from "../cluster/live";
-import { describePlacement, promotion } from "../cluster/placement";
+import { cluster, trouble } from "../cluster/live";
+import { describePlacement } from "../cluster/placement";
+import { promotion, removal, transfer } from "../cluster/proposals";
 import { propose } from "../view/command";
 
 export function Members() {
   const [address, setAddress] = useState("");
-  const [old, setOld] = useState("");
+  const [chosen, choose] = useState("");
   const nodes = cluster.value?.nodes ?? [];
+  const members = nodes.filter(({ member }) => member);
+  const old = members.find(({ name }) => name === chosen)?.name ?? "";
   const add = () =>
     old
       ? propose({ title: `Replace ${old}`, command: ["member", "replace", old, address], text: "Adds the new node, and then removes the old one." })
@@ -15,6 +18,7 @@ export function Members() {
   return (
     <section aria-label="Members">
       <h2>Members</h2>
+      {trouble.value && <p class="error" role="alert">{trouble.value}</p>}
       <ul class="list">
         {nodes.map((node) => {
           const { name, condition: state, status, member } = node;
@@ -30,12 +34,12 @@ export function Members() {
                 </button>
               )}
               {state === "follower" && !member?.never_votes && (
-                <button type="button" onClick={() => propose({ title: `Make ${name} the primary`, command: ["member", "transfer", name], text: "No request is lost." })}>
+                <button type="button" onClick={() => propose(transfer(name))}>
                   Make primary…
                 </button>
               )}
-              {state !== "refused" && (
-                <button type="button" onClick={() => propose({ title: `Remove ${name} for good`, command: ["member", "remove", name], text: "No request is lost. Stop the node afterwards.", isDangerous: true })}>
+              {member && (
+                <button type="button" onClick={() => propose(removal(name))}>
                   Remove…
                 </button>
               )}
@@ -51,9 +55,9 @@ export function Members() {
         }}
       >
         <input class="grows" required value={address} placeholder="Client address of a blank node" aria-label="Client address of a blank node" onInput={({ currentTarget }) => setAddress(currentTarget.value.trim())} />
-        <select aria-label="What the node is for" value={old} onChange={({ currentTarget }) => setOld(currentTarget.value)}>
+        <select aria-label="What the node is for" value={old} onChange={({ currentTarget }) => choose(currentTarget.value)}>
           <option value="">as another node</option>
-          {nodes.map((node) => (
+          {members.map((node) => (
             <option key={node.name} value={node.name}>
               in place of {node.name}
             </option>

@@ -1,9 +1,10 @@
 import { useState } from "preact/hooks";
 
-import { ask, type Command, upload } from "../api";
+import { ask, change, type Command, type RunOptions, upload } from "../api";
 import { describeModule } from "../cluster/status";
-import { useAnswer } from "../view/answer";
+import { ActionStatus, useAction } from "../view/action";
 import { propose } from "../view/command";
+import { LIVE, LoadStatus, useOutput } from "../view/load";
 import { bytes, count, seconds } from "../view/units";
 
 interface Module {
@@ -21,7 +22,7 @@ interface Comparison {
   from_log_index: number;
   to_log_index: number;
   differing: number;
-  state: { equal: boolean; refused?: string };
+  state: { equal: boolean };
   /** The values that differ at the end. Null if the states can't be read. */
   state_differences: { total: number; first: { path: string }[] } | null;
   /** How long the new module took to take over the state, in microseconds. */
@@ -38,63 +39,49 @@ interface Rehearsal {
 }
 
 export function Modules() {
-  const { value, error, reload } = useAnswer<{ modules: Module[] }>(["module", "list"]);
-  const [status, setStatus] = useState("");
-  const [failure, setFailure] = useState("");
+  const load = useOutput<{ modules: Module[] }>(["module", "list"], LIVE);
+  const action = useAction();
+  const [step, setStep] = useState("");
 
-  /** Finds out what `command` would lose, and then asks whether to run it. `compare` tells more about the new module. */
-  const replace = async (verb: string, command: Command, compare?: () => Promise<string>) => {
-    setFailure("");
-    try {
-      setStatus("Trying it on a copy of the state…");
-      const { active, new: next, migrates, losses } = await ask<Rehearsal>([...command, "--dry-run"]);
-      setStatus("Comparing it with the active module, on the log of the last requests…");
-      const kept =
-        losses.length === 0
-          ? "The module takes over the whole state as it is now."
-          : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's computer.`;
-      // The check holds only as long as nobody else replaces the module.
-      const checked: Command = [...command, "--expected", active.module_sha256.slice(0, 12)];
-      propose({
-        title: `${verb} ${describeModule(next.module)}`,
-        command: checked,
-        acceptingLosses: [...checked, "--yes"],
-        text: `${kept} ${(await compare?.()) ?? ""}`,
-        losses: losses.map(({ text }) => text),
-        describeResult: describeSavedState,
-        done: reload,
-      });
-    } catch (error) {
-      setFailure((error as Error).message);
-    }
-    setStatus("");
+  /** Finds out what `command` would lose, and how the module `hash` behaves. Then asks whether to run `command`. */
+  const rehearse = async (verb: string, command: Command, hash: string, options: RunOptions) => {
+    setStep("Trying it on a copy of the state…");
+    const { active, new: next, migrates, losses } = await ask<Rehearsal>([...command, "--dry-run"], options);
+    setStep("Comparing it with the active module, on the log of the last requests…");
+    const comparison = await compare(hash, options);
+    const kept =
+      losses.length === 0
+        ? "The module takes over the whole state as it is now."
+        : `The module doesn't keep the whole state${migrates ? ", unless its conversion moves this data elsewhere" : ""}. The state from before is saved to a file on the console's computer.`;
+    // The check holds only as long as nobody else replaces the module.
+    const checked: Command = [...command, "--expected", active.module_sha256.slice(0, 12)];
+    propose<{ saved_state?: string | null }>({
+      title: `${verb} ${describeModule(next.module)}`,
+      command: checked,
+      acceptingLosses: [...checked, "--yes"],
+      text: `${kept} ${comparison}`,
+      losses: losses.map(({ text }) => text),
+      describeResult: ({ saved_state: file }) => (file ? `Done. The state from before is in ${file}.` : undefined),
+    });
   };
-  const activate = (hash: string, file?: string) =>
-    replace("Activate", ["module", "activate", hash], async () => describe(await ask<Comparison>(["module", "diff", file ?? (await download(hash))])));
-  const take = async (file: File | undefined) => {
+  const activate = (hash: string, options: RunOptions) => rehearse("Activate", ["module", "activate", hash], hash, options);
+  const take = (input: HTMLInputElement) => {
+    const file = input.files?.[0];
     if (!file) return;
-    setFailure("");
-    setStatus(`Uploading ${file.name}…`);
-    try {
-      const name = await upload(file);
-      const { sha256 } = await ask<{ sha256: string }>(["module", "upload", name]);
-      reload();
-      await activate(sha256.slice(0, 12), name);
-    } catch (error) {
-      setFailure((error as Error).message);
-      setStatus("");
-    }
+    void action.start(async (options) => {
+      setStep(`Uploading ${file.name}…`);
+      // Without the reset, choosing the same file again would cause no event.
+      const name = await upload(file, options.signal).finally(() => (input.value = ""));
+      const { sha256 } = await change<{ sha256: string }>(["module", "upload", name], options);
+      await activate(sha256.slice(0, 12), options);
+    });
   };
   return (
     <section aria-label="Modules">
       <h2>Modules</h2>
-      {(error || failure) && (
-        <p class="error" role="alert">
-          {failure || error}
-        </p>
-      )}
+      <LoadStatus load={load} />
       <ul class="list">
-        {value?.modules.map((module) => {
+        {load.value?.modules.map((module) => {
           const hash = module.sha256.slice(0, 12);
           const ready = module.nodes.filter(({ state }) => state === "ready").length;
           return (
@@ -107,17 +94,17 @@ export function Modules() {
                 </small>
               </span>
               {!module.active && !module.previous && (
-                <button type="button" disabled={status !== ""} onClick={() => activate(hash)}>
+                <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => activate(hash, options))}>
                   Activate…
                 </button>
               )}
               {module.previous && (
-                <button type="button" disabled={status !== ""} onClick={() => replace("Roll back to", ["module", "rollback"])}>
+                <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => rehearse("Roll back to", ["module", "rollback"], hash, options))}>
                   Roll back…
                 </button>
               )}
               {!module.active && !module.previous && (
-                <button type="button" onClick={() => propose({ title: `Delete ${hash}`, command: ["module", "remove", hash], text: "Deletes the module from all nodes.", isDangerous: true, done: reload })}>
+                <button type="button" onClick={() => proposeRemoval(hash)}>
                   Delete…
                 </button>
               )}
@@ -127,27 +114,34 @@ export function Modules() {
       </ul>
       <label class="upload">
         Another module (.wasm)
-        <input type="file" accept=".wasm" disabled={status !== ""} onChange={({ currentTarget }) => take(currentTarget.files?.[0])} />
+        <input type="file" accept=".wasm" disabled={action.isRunning} onChange={({ currentTarget }) => take(currentTarget)} />
       </label>
-      {status && <p role="status">{status}</p>}
+      <ActionStatus action={action} running={step} />
     </section>
   );
 }
 
-/** Copies an uploaded module into the console's folder, and returns the name of the file. */
-async function download(hash: string) {
-  const name = `${hash}-${Date.now()}.wasm`;
-  await ask(["module", "download", hash, name]);
-  return name;
-}
+const proposeRemoval = (hash: string) =>
+  propose<{ nodes: { node_id: string; result: string }[] }>({
+    title: `Delete ${hash}`,
+    command: ["module", "remove", hash],
+    text: "Deletes the module from all nodes.",
+    isDangerous: true,
+    describeResult: ({ nodes }) => `Done. ${nodes.map(({ node_id, result }) => `${node_id}: ${result}`).join("; ")}.`,
+  });
 
-function describeSavedState(result: unknown) {
-  const { saved_state: file } = result as { saved_state?: string | null };
-  return file ? `The state from before is in ${file}.` : "";
+/** Describes how a stored module differs from the active one. A failure is only reported, so that it blocks no rollback. */
+async function compare(hash: string, options: RunOptions) {
+  const file = `${hash}-${Date.now()}.wasm`;
+  try {
+    await ask(["module", "download", hash, file], options);
+    return describe(await ask<Comparison>(["module", "diff", file], options));
+  } catch (error) {
+    return `The comparison with the active module has failed: ${(error as Error).message}`;
+  }
 }
 
 function describe({ from_log_index, to_log_index, differing, state, state_differences: values, swap_us, new: next }: Comparison) {
-  if (state.refused) return `The module would be rejected: ${state.refused}`;
   const run = `Both modules have executed the log from entry ${count(from_log_index)} to ${count(to_log_index)}. `;
   const results = differing === 0 ? "All results were equal. " : `${count(differing)} results differed${next.traps ? `, and the new module trapped ${next.traps} times` : ""}. `;
   const some = values?.first.slice(0, 3).map(({ path }) => path).join(", ");

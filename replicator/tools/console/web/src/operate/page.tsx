@@ -1,10 +1,11 @@
 import { useState } from "preact/hooks";
 
-import { fileUrl } from "../api";
+import { download } from "../api";
 import { describeBackup, problemsOf } from "../cluster/backups";
 import { backups, cluster } from "../cluster/live";
-import { useAnswer } from "../view/answer";
 import { propose } from "../view/command";
+import { ListSection, More, useLimit } from "../view/list-section";
+import { LIVE, LoadStatus, useOutput } from "../view/load";
 import { count, when } from "../view/units";
 import { Limits } from "./limits";
 import { Members } from "./members";
@@ -29,13 +30,12 @@ export const OperatePage = () => (
 function Snapshots() {
   const save = () => {
     const name = `snapshot-${cluster.value?.committed ?? 0}-${Date.now()}.snap`;
-    const done = () => Object.assign(document.createElement("a"), { href: fileUrl(name), download: name }).click();
-    propose({ title: "Save a backup", command: ["snapshot", "save", name], text: "Saves the whole state and its modules to a file, which your browser then downloads.", done });
+    propose({ title: "Save a backup", command: ["snapshot", "save", name], text: "Saves the whole state and its modules to a file, which your browser then downloads.", done: () => download(name) });
   };
   return (
     <section aria-label="Backups">
       <h2>Backups</h2>
-      {backups.value.length === 0 && <p>This cluster has no continuous backup. <code>replicator backup follow</code> makes one.</p>}
+      {cluster.value?.nodes.some(({ status }) => status) && backups.value.length === 0 && <p>This cluster has no continuous backup. <code>replicator backup follow</code> makes one.</p>}
       {backups.value.length > 0 && (
         <ul class="list">
           {backups.value.map((store) => (
@@ -68,7 +68,7 @@ interface Fetch {
 
 function Users() {
   const [user, setUser] = useState("");
-  const fetches = useAnswer<{ fetches: Fetch[] }>(["fetches"]);
+  const fetches = useOutput<{ fetches: Fetch[] }>(["fetches"], LIVE);
   const pending = fetches.value?.fetches ?? [];
   return (
     <section aria-label="Users and requests to other servers">
@@ -77,22 +77,23 @@ function Users() {
         class="row"
         onSubmit={(event) => {
           event.preventDefault();
-          propose({ title: `Log ${user} out`, command: ["logout", user], text: "Ends the logins that the user has made in browsers, to an account or with an OpenID Connect provider.", isDangerous: true });
+          proposeLogout(user);
         }}
       >
         <input class="grows" required value={user} placeholder="User, such as openid:https://id.example#7" aria-label="User" onInput={({ currentTarget }) => setUser(currentTarget.value.trim())} />
         <button type="submit">Log out…</button>
       </form>
-      {pending.length > 0 && (
+      {(pending.length > 0 || fetches.error) && (
         <>
           <h3>Requests to other servers without a response</h3>
+          <LoadStatus load={fetches} />
           <ul class="list">
             {pending.map(({ fetch_id: id, method, url, body, timer_call: call, failure }) => (
               <li key={id}>
                 <span class="grows">
                   {method} {url} <small>{[call, body, failure].filter(Boolean).join(" · ")}</small>
                 </span>
-                <button type="button" onClick={() => propose({ title: "Give the request up", command: ["fetches", "--give-up", id], text: "The module gets an error as the response.", isDangerous: true, done: fetches.reload })}>
+                <button type="button" onClick={() => proposeGivingUp(id)}>
                   Give up…
                 </button>
               </li>
@@ -103,6 +104,24 @@ function Users() {
     </section>
   );
 }
+
+const proposeLogout = (user: string) =>
+  propose<{ ended: number }>({
+    title: `Log ${user} out`,
+    command: ["logout", "--", user],
+    text: "Ends the logins that the user has made in browsers, to an account or with an OpenID Connect provider.",
+    isDangerous: true,
+    describeResult: ({ ended }) => (ended > 0 ? `Done. Ended logins: ${count(ended)}.` : "Nothing has changed: the user wasn't logged in."),
+  });
+
+const proposeGivingUp = (id: string) =>
+  propose<{ fetches: { given_up: boolean }[] }>({
+    title: "Give the request up",
+    command: ["fetches", "--give-up", id],
+    text: "The module gets an error as the response.",
+    isDangerous: true,
+    describeResult: ({ fetches }) => (fetches[0]?.given_up ? undefined : "Nothing has changed: the request has a response already."),
+  });
 
 interface Change {
   time_us: number;
@@ -118,20 +137,15 @@ interface Gap {
 }
 
 function Changes() {
-  const { value, error, reload } = useAnswer<{ changes: Change[]; missing: Gap[] }>(["log", "changes"]);
+  const load = useOutput<{ changes: Change[]; missing: Gap[] }>(["log", "changes"]);
+  const { value } = load;
+  const [limit, showMore] = useLimit(30);
   const newest = value?.changes.toReversed() ?? [];
   // Each kind has its own limit, so that requests in users' names don't hide the changes of the cluster.
   const isAsUser = ({ change }: Change) => /^send (a request as (?!operator:)|queries as )/.test(change);
-  const shown = [...newest.filter((change) => !isAsUser(change)).slice(0, 30), ...newest.filter(isAsUser).slice(0, 10)];
+  const shown = [...newest.filter((change) => !isAsUser(change)).slice(0, limit), ...newest.filter(isAsUser).slice(0, limit / 3)];
   return (
-    <section aria-label="Changes">
-      <header>
-        <h2>Who has changed the cluster</h2>
-        <button type="button" onClick={reload}>
-          Refresh
-        </button>
-      </header>
-      {error && <p class="error">{error}</p>}
+    <ListSection title="Who has changed the cluster" load={load}>
       <ul class="list">
         {newest.filter((change) => shown.includes(change)).map(({ time_us, node_id, user, change }, place) => (
           <li key={place}>
@@ -143,12 +157,12 @@ function Changes() {
           </li>
         ))}
       </ul>
-      {newest.length > shown.length && <p class="hint">{count(newest.length - shown.length)} earlier changes aren't shown.</p>}
+      <More omitted={newest.length - shown.length} showMore={showMore} />
       {value?.missing.map(({ node_id, message }, place) => (
         <p key={place} class="hint">
           {node_id}: {message}
         </p>
       ))}
-    </section>
+    </ListSection>
   );
 }

@@ -1,6 +1,8 @@
-import { useAnswer } from "../view/answer";
+import { useState } from "preact/hooks";
+
 import { propose } from "../view/command";
-import { ListSection } from "../view/list-section";
+import { ListSection, More, useLimit } from "../view/list-section";
+import { LIVE, useOutput } from "../view/load";
 import { count, cut, span, when } from "../view/units";
 
 interface Timer {
@@ -19,29 +21,46 @@ const DATE_MS_MAX = 8.64e15;
 
 /** The timers of a service. Nothing is shown if it has none. */
 export function Timers() {
-  const { value, error, reload } = useAnswer<{ total: number; timers: Timer[] }>(["timers", "--limit", "30"]);
-  if (!error && !value?.total) return null;
-  const end = ({ id, call }: Timer) =>
-    propose({ title: "End the timer", command: ["timers", "--end", String(id)], text: `${cut(call, 200)} won't run again, unless the service sets it again.`, isDangerous: true, done: reload });
-  const footnote = value && value.total > value.timers.length && <>{count(value.total - value.timers.length)} more aren't shown. <code>replicator timers --method NAME</code> lists those of one method.</>;
+  const [limit, showMore] = useLimit(30, 1_000);
+  const [method, setMethod] = useState("");
+  const load = useOutput<{ total: number; timers: Timer[] }>(["timers", `--limit=${limit}`, ...(method ? [`--method=${method}`] : [])], LIVE);
+  const { total = 0, timers = [] } = load.value ?? {};
+  if (!load.error && total === 0 && !method) return null;
   return (
-    <ListSection title="Timers" error={error} reload={reload} footnote={footnote}>
-      {value?.timers.map((timer) => (
-        <li key={timer.id}>
-          <span class="grows">
-            {cut(timer.call, 120)} {timer.failures > 0 && <span class="tag bad">{timer.failures === 1 ? "failed" : `failed ${count(timer.failures)} times`}</span>}
-            <small>{describe(timer)}</small>
-          </span>
-          {!timer.call.startsWith('{"$run:') && (
-            <button type="button" onClick={() => end(timer)}>
-              End…
-            </button>
-          )}
-        </li>
-      ))}
+    <ListSection title="Timers" load={load}>
+      {(method || total > timers.length) && <input type="search" placeholder="Only this method" aria-label="Method of the timers" onChange={({ currentTarget }) => setMethod(currentTarget.value.trim())} />}
+      {load.value && total === 0 && <p class="hint">This method has no timers.</p>}
+      <ul class="list listed">
+        {timers.map((timer) => (
+          <li key={timer.id}>
+            <span class="grows">
+              {cut(timer.call, 120)} {timer.failures > 0 && <span class="tag bad">{timer.failures === 1 ? "failed" : `failed ${count(timer.failures)} times`}</span>}
+              <small>{describe(timer)}</small>
+            </span>
+            {!belongsToWorkflows(timer) && (
+              <button type="button" onClick={() => proposeEnd(timer)}>
+                End…
+              </button>
+            )}
+          </li>
+        ))}
+      </ul>
+      <More omitted={total - timers.length} showMore={showMore} />
     </ListSection>
   );
 }
+
+/** Whether the timer is one of the workflow runtime's own, which `timers --end` refuses to end. */
+const belongsToWorkflows = ({ call, failures }: Timer) => call.startsWith('{"$run:') || (call.startsWith('{"$forget_runs"') && failures === 0);
+
+const proposeEnd = ({ id, call }: Timer) =>
+  propose<{ timers: { ended: boolean }[] }>({
+    title: "End the timer",
+    command: ["timers", "--end", String(id)],
+    text: `${cut(call, 200)} won't run again, unless the service sets it again.`,
+    isDangerous: true,
+    describeResult: ({ timers }) => (timers[0]?.ended ? undefined : "Nothing has changed: the timer was over already."),
+  });
 
 function describe({ due_us, every_us, schedule, failure }: Timer) {
   const due = due_us === null ? "waits for a response" : due_us === 0 ? "due now" : `due ${when(Math.min(Number(due_us) / 1_000, DATE_MS_MAX))}`;

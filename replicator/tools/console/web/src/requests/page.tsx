@@ -1,13 +1,13 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 
-import { useAnswer } from "../view/answer";
 import { CommandText } from "../view/command";
+import { More, useLimit } from "../view/list-section";
+import { useOutput } from "../view/load";
 import { count, cut, when } from "../view/units";
 import { answerText, callerOf, type LoggedRequest, requestText } from "./request";
 import { Way } from "./way";
 
-const SHOWN_MAX = "200";
 /** How many characters of a text a row shows. */
 const CELL_MAX = 140;
 
@@ -18,16 +18,17 @@ const inUtc = (field: string, laterMs = 0) => new Date(new Date(`${field}Z`).get
 export function RequestsPage() {
   const [filter, setFilter] = useState({ user: "", method: "", since: "", until: "", refused: false });
   const [chosen, choose] = useState<number>();
+  const [limit, showMore] = useLimit(200, 2_000);
   const command = [
-    ...["log", "requests", "--limit", SHOWN_MAX],
-    ...(filter.user ? ["--user", filter.user] : []),
-    ...(filter.method ? ["--method", filter.method] : []),
+    ...["log", "requests", `--limit=${limit}`],
+    ...(filter.user ? [`--user=${filter.user}`] : []),
+    ...(filter.method ? [`--method=${filter.method}`] : []),
     ...(filter.since ? ["--since", inUtc(filter.since)] : []),
     // The last minute belongs to the period.
     ...(filter.until ? ["--until", inUtc(filter.until, 59_999)] : []),
     ...(filter.refused ? ["--refused"] : []),
   ];
-  const { value, error, isLoading, reload } = useAnswer<{ requests: LoggedRequest[]; left_out: number; log_begins_us: number | null }>(command);
+  const { value, error, isLoading, reload } = useOutput<{ requests: LoggedRequest[]; left_out: number; log_begins_us: number | null }>(command);
   const requests = value?.requests.toReversed() ?? [];
   const set = (change: Partial<typeof filter>) => setFilter({ ...filter, ...change });
   return (
@@ -54,9 +55,9 @@ export function RequestsPage() {
             Only refused
           </label>
         </form>
-        {error && <p class="error">{error}</p>}
+        {error && <p class="error" role="alert">{error}</p>}
         {isLoading && <p class="hint">The log is executed again, to find the answers…</p>}
-        {value && requests.length === 0 && <p class="hint">There are no such requests.</p>}
+        {value && !isLoading && requests.length === 0 && <p class="hint">There are no such requests.</p>}
         {requests.length > 0 && (
           <table class="requests">
             <thead>
@@ -97,7 +98,7 @@ export function RequestsPage() {
             </tbody>
           </table>
         )}
-        {(value?.left_out ?? 0) > 0 && <p class="hint">{count(value!.left_out)} earlier requests aren't shown. “To” finds them.</p>}
+        <More omitted={value?.left_out ?? 0} showMore={showMore}>“To” finds them.</More>
         {value?.log_begins_us && value.left_out === 0 && <p class="hint">The log begins at {when(value.log_begins_us / 1_000)}. Earlier requests aren't kept.</p>}
         <CommandText command={command} />
       </section>

@@ -1,7 +1,6 @@
 import type { ComponentChildren } from "preact";
 
-import { cluster } from "../cluster/live";
-import { useAnswer } from "../view/answer";
+import { LoadStatus, useOutput } from "../view/load";
 import { count, cut, percent, when } from "../view/units";
 import { inWords } from "../view/words";
 import { answerText, callerOf, eventText, type LoggedRequest, requestText } from "./request";
@@ -18,10 +17,8 @@ interface Change {
 /** How a request went from its client through the nodes, and what became of it. */
 export function Way({ request }: { request: LoggedRequest }) {
   const { log_index: index, epoch } = request;
-  const changes = useAnswer<{ changes: Change[] }>(["log", "changes"]);
+  const changes = useOutput<{ changes: Change[] }>(["log", "changes"]);
   const primary = changes.value?.changes.findLast((change) => change.epoch === epoch && change.change === "became the primary")?.node_id;
-  const nodes = cluster.value?.nodes.flatMap(({ status }) => (status && !status.witness ? [status] : [])) ?? [];
-  const has = (key: "durable_log_index" | "applied_log_index") => nodes.filter((node) => node[key] >= index && node.committed_log_index >= index).map(({ node_id }) => node_id);
   const time = when(request.time_us / 1_000);
   return (
     <div class="way">
@@ -30,9 +27,8 @@ export function Way({ request }: { request: LoggedRequest }) {
           <time>{time}</time> asked for <b>{cut(requestText(request), TEXT_MAX)}</b>
         </Step>
         <Step who={primary ?? `the primary of epoch ${epoch}`}>gave the request its place in the log: entry {count(index)}</Step>
-        <Step who={has("durable_log_index").join(", ")}>stored the entry on disk</Step>
-        <Step who={has("applied_log_index").join(", ")}>
-          executed it{request.fuel > 0 && `, with ${count(request.fuel)} units of fuel: ${percent(request.fuel / request.fuel_limit)} of the limit`}
+        <Step who="the replicas">
+          stored the entry on disk, and executed it{request.fuel > 0 && `, with ${count(request.fuel)} units of fuel: ${percent(request.fuel / request.fuel_limit)} of the limit`}
         </Step>
         <Step who={callerOf(request)}>
           got the answer <b>{cut(answerText(request), TEXT_MAX)}</b>
@@ -58,9 +54,9 @@ interface Comparison {
 
 /** What the request has changed in the state. */
 function Changed({ index }: { index: number }) {
-  const { value, error } = useAnswer<Comparison>(["replay", "--diff", String(index - 1), String(index)]);
-  if (error) return <p class="hint">{error}</p>;
-  if (!value) return <p class="hint">Looking for its changes…</p>;
+  const load = useOutput<Comparison>(["replay", "--diff", String(index - 1), String(index)]);
+  const { value } = load;
+  if (!value) return <LoadStatus load={load} loading="Looking for its changes…" />;
   if (!value.state) return <p class="hint">The state of this module can't be read, so its changes aren't shown.</p>;
   const { total, first } = value.state;
   return (

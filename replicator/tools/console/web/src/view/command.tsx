@@ -1,13 +1,15 @@
-// Actions are commands of `replicator`: a dialog shows the command before it runs, and then its result.
+// A dialog that shows a command before it changes the cluster, and then its result.
 
 import { signal } from "@preact/signals";
 import { useEffect, useRef, useState } from "preact/hooks";
 
-import { ask, type Command } from "../api";
+import { change, type Command, UnknownOutcome } from "../api";
+import { ActionStatus, useAction } from "./action";
 import { Dialog } from "./dialog";
 import { Tree } from "./tree";
 
-export interface Action {
+/** A change that the operator is asked to confirm. `T` is the output of its command. */
+export interface Proposal<T = unknown> {
   title: string;
   command: Command;
   /** What the command does. */
@@ -17,19 +19,22 @@ export interface Action {
   /** The command with `--yes`. It runs only after the dialog has shown the losses: those above, or those of an error. */
   acceptingLosses?: Command;
   isDangerous?: boolean;
-  /** Says what the operator must know of the command's result. */
-  describeResult?: (result: unknown) => string;
-  /** Called with the command's result after it has succeeded. */
-  done?: (result: unknown) => void;
+  /** Says what the command has done, in place of "Done." */
+  describeResult?(result: T): string | undefined;
+  /** Is called after the command has succeeded. */
+  done?(result: T): void;
 }
 
 /** Matches the error of a command that would lose data and lacks `--yes`, and captures the loss. */
 const UNCONFIRMED = /([^]*)\nThere is no terminal at which to ask/;
 
-const open = signal<Action>();
+/** The open dialog's proposal is the first. Another one may arrive from a rehearsal that ends meanwhile. */
+const proposals = signal<{ id: string; proposal: Proposal }[]>([]);
 
-/** Shows what an action does, and its command. Runs it if the operator wants it. */
-export const propose = (action: Action) => (open.value = action);
+/** Shows what a change does, and its command. Runs the command if the operator wants it. */
+export function propose<T>(proposal: Proposal<T>) {
+  proposals.value = [...proposals.value, { id: crypto.randomUUID(), proposal }];
+}
 
 /** The command as it is typed in a shell. */
 export const typed = (command: Command) => ["replicator", ...command].map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
@@ -43,66 +48,59 @@ export const CommandText = ({ command }: { command: Command }) => (
   </p>
 );
 
-/** Shows the dialog of the last action that was proposed. */
-export const CommandDialog = () => open.value && <Confirmation key={open.value.title} action={open.value} />;
+export const CommandDialog = () =>
+  proposals.value.slice(0, 1).map(({ id, proposal }) => (
+    <Confirmation key={id} proposal={proposal} close={() => (proposals.value = proposals.value.filter((other) => other.id !== id))} />
+  ));
 
-function Confirmation({ action }: { action: Action }) {
-  const [state, setState] = useState<{ isRunning?: boolean; result?: unknown; error?: string }>({});
-  const [reportedLoss, setReportedLoss] = useState("");
-  const losses = reportedLoss ? [reportedLoss] : (action.losses ?? []);
+function Confirmation({ proposal, close }: { proposal: Proposal; close: () => void }) {
+  const action = useAction();
+  const { isRunning, done, error } = action;
+  const [acceptedLoss, acceptLoss] = useState<string>();
+  const reportedLoss = proposal.acceptingLosses && UNCONFIRMED.exec(error?.message ?? "")?.[1];
+  const loss = reportedLoss ?? acceptedLoss;
+  const losses = loss ? [loss] : (proposal.losses ?? []);
   const hasLosses = losses.length > 0;
-  const command = (hasLosses && action.acceptingLosses) || action.command;
-  const start = useRef<HTMLButtonElement>(null);
-  const ending = useRef(new AbortController());
-  useEffect(() => {
-    // Enter must not destroy anything by accident.
-    if (!action.isDangerous && !hasLosses) start.current?.focus();
-    return () => ending.current.abort();
-  }, []);
-  const execute = async () => {
-    setState({ isRunning: true });
-    try {
-      const result = await ask(command, { signal: ending.current.signal });
-      setState({ result: result ?? null });
-      action.done?.(result);
-    } catch (error) {
-      const { message } = error as Error;
-      const loss = action.acceptingLosses && UNCONFIRMED.exec(message)?.[1];
-      if (loss) setReportedLoss(loss);
-      setState(loss ? {} : { error: message });
-    }
-  };
+  const command = (hasLosses && proposal.acceptingLosses) || proposal.command;
+  // After an unknown outcome, a second run could make the change twice.
+  const isOver = done !== undefined || error instanceof UnknownOutcome;
+  const runButton = useRef<HTMLButtonElement>(null);
+  // Enter must not destroy anything by accident.
+  useEffect(() => void (proposal.isDangerous || hasLosses || runButton.current?.focus()), []);
+  const execute = () =>
+    action.start(async (options) => {
+      acceptLoss(loss);
+      const result = await change(command, options);
+      proposal.done?.(result);
+      return result;
+    });
   return (
-    <Dialog title={action.title} close={() => (open.value = undefined)}>
-      {state.result === undefined && <p>{action.text}</p>}
-      {hasLosses && state.result === undefined && (
+    <Dialog title={proposal.title} close={isRunning ? undefined : close}>
+      {!done && <p>{proposal.text}</p>}
+      {hasLosses && !isOver && (
         <div class="error losses" role="alert">
           <b>This data would be lost:</b>
           <ul>{losses.map((loss) => <li key={loss}>{loss}</li>)}</ul>
         </div>
       )}
       <CommandText command={command} />
-      {state.error && (
-        <p class="error" role="alert">
-          {state.error}
-        </p>
-      )}
-      {state.result !== undefined && (
+      {!reportedLoss && <ActionStatus action={action} />}
+      {done && (
         <>
           <p class="success" role="status">
-            Done. {action.describeResult?.(state.result)}
+            {proposal.describeResult?.(done.value) ?? "Done."}
           </p>
-          {state.result !== null && <Tree name="result" value={state.result} />}
+          {done.value !== undefined && <Tree name="result" value={done.value} />}
         </>
       )}
       <div class="row">
-        {state.result === undefined && (
-          <button key={reportedLoss} ref={start} type="button" class={action.isDangerous || hasLosses ? "danger" : "primary"} disabled={state.isRunning} onClick={execute}>
-            {state.isRunning ? "Running…" : hasLosses ? "Run, and lose it" : "Run"}
+        {!isOver && (
+          <button key={loss} ref={runButton} type="button" class={proposal.isDangerous || hasLosses ? "danger" : "primary"} disabled={isRunning} onClick={execute}>
+            {hasLosses ? "Run, and lose it" : "Run"}
           </button>
         )}
-        <button type="button" onClick={() => (open.value = undefined)}>
-          {state.result === undefined ? "Cancel" : "Close"}
+        <button type="button" onClick={isRunning ? action.stop : close}>
+          {isRunning ? "Stop waiting" : isOver || (error && !reportedLoss) ? "Close" : "Cancel"}
         </button>
       </div>
     </Dialog>

@@ -1,27 +1,35 @@
 import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
 
-interface Props {
-  title: string;
-  error: string | undefined;
-  reload: () => void;
-  /** Says which items the list leaves out. */
-  footnote: ComponentChildren;
-  children: ComponentChildren;
-}
+import { type Load, LoadStatus } from "./load";
+import { count } from "./units";
 
 /** A section with a list that a command has returned, and a button that runs the command again. */
-export function ListSection({ title, error, reload, footnote, children }: Props) {
+export function ListSection({ title, load, children }: { title: string; load: Load<unknown>; children: ComponentChildren }) {
   return (
-    <section aria-label={title}>
+    <section aria-label={title} aria-busy={load.isLoading}>
       <header>
         <h2>{title}</h2>
-        <button type="button" onClick={reload}>
+        <button type="button" onClick={load.reload}>
           Refresh
         </button>
       </header>
-      {error && <p class="hint">{error}</p>}
-      <ul class="list listed">{children}</ul>
-      {footnote && <p class="hint">{footnote}</p>}
+      <LoadStatus load={load} />
+      {children}
     </section>
   );
 }
+
+/** Returns how many items a list shows, and a function that triples this limit. The function is undefined at `max`. */
+export function useLimit(first: number, max = Infinity): [limit: number, raise?: () => void] {
+  const [limit, setLimit] = useState(first);
+  return limit < max ? [limit, () => setLimit(Math.min(max, 3 * limit))] : [limit];
+}
+
+/** Says that a list leaves out `omitted` items, and offers them. `children` say how to find them without `showMore`. */
+export const More = ({ omitted, showMore, children }: { omitted: number; showMore?: () => void; children?: ComponentChildren }) =>
+  omitted > 0 ? (
+    <p class="hint">
+      {count(omitted)} more {omitted === 1 ? "isn't" : "aren't"} shown. {showMore ? <button type="button" class="link" onClick={showMore}>Show more</button> : children}
+    </p>
+  ) : null;
