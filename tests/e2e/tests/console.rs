@@ -1,12 +1,15 @@
 //! Tests the console of a demo in a browser, as somebody uses it who sees the product for the first time. After each
 //! button, the page must say what `replicator status` says.
+//!
+//! `console/console.test.mjs` has the tests that need real clicks, or control over the page's requests.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use replicator_tests::{
-    Browser, CommandOutput, Scenario, Tab, module, replicator, run, scenario, source, wait_until_within,
+    Browser, CommandOutput, Device, Scenario, Tab, command_with, find_program, free_ports, module, replicator, run,
+    run_command, scenario, source, wait_until_within,
 };
 use serde_json::{Value, json};
 use test_harness::copy_folder;
@@ -78,6 +81,11 @@ impl Page {
     /// Opens the details of a node, and evaluates `action` until it is true.
     async fn act_on(&mut self, name: &str, action: &str) -> Result<()> {
         self.shows(&format!("details('{name}') && {action}")).await
+    }
+
+    /// Enters a fault of a node, or the load. `setting` has the field's label and the value.
+    async fn set(&mut self, name: &str, setting: &str) -> Result<()> {
+        self.act_on(name, &format!("!document.querySelector('.live .running') && type({setting})")).await
     }
 
     /// Types a statement into the field for SQL, and sends it.
@@ -170,11 +178,15 @@ async fn break_nodes(page: &mut Page) -> Result<()> {
     page.recover("Start", &[]).await?;
 
     let primary = page.names().await?.remove(0);
-    page.act_on(&primary, "type('Slow down', 50) && type('Clock', 3600) && type('Load', 45)").await?;
+    for setting in ["'Slow down', 50", "'Clock', 3600", "'Load', 45"] {
+        page.set(&primary, setting).await?;
+    }
     page.shows("textOf('.timeline .hint').includes('are delayed') && textOf('.advice').includes('Wrong clock')")
         .await?;
     page.recover("Start", &[]).await?;
-    page.act_on(&primary, "type('Slow down', 0) && type('Clock', 0) && type('Load', 5)").await?;
+    for setting in ["'Slow down', 0", "'Clock', 0", "'Load', 5"] {
+        page.set(&primary, setting).await?;
+    }
     page.shows("Math.abs(textOf('.clients strong') - 25) <= 3 && textOf('.advice').endsWith('Nothing.')").await
 }
 
@@ -185,8 +197,6 @@ async fn use_service(page: &mut Page, next_module: &[u8]) -> Result<()> {
     page.shows("press('Send')").await?;
     page.shows("textOf('.method .json').trim() === '7'").await?;
     page.shows("textOf('.record') === 'apples7'").await?;
-    page.shows("fetch(seek('a', 'CSV').href).then((file) => file.text()).then((text) => /apples.7/.test(text))")
-        .await?;
     page.shows("enter(document.querySelector('[type=search]'), 'pears')").await?;
     page.shows("textOf('[aria-label=State] [role=status]') === 'No rows'").await?;
 
@@ -288,8 +298,7 @@ fn run_of_a_workflow_is_shown_with_its_steps_and_cancelled() {
             Ok(())
         })
         .await?;
-        page.shows("press('Refresh', '[aria-label=Workflows] button')").await?;
-        page.shows(" textOf('[aria-label=Workflows] .tag') === 'cancelled'").await
+        page.shows("textOf('[aria-label=Workflows] .tag') === 'cancelled'").await
     });
 }
 
@@ -323,5 +332,22 @@ fn tables_are_shown_and_sql_changes_them_only_after_a_confirmation() {
         page.shows("textOf('dialog .losses').includes('1 row of labels')").await?;
         page.confirm().await?;
         page.shows("textOf('.sql [role=status]') === 'Changed rows: 1'").await
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn page_shows_only_what_the_commands_say() {
+    /// How long the script may print nothing. Its first step compiles the engine for TypeScript.
+    const SILENCE_MAX: Duration = Duration::from_secs(300);
+    scenario(async |s| {
+        s.may_take(4);
+        s.turn()?;
+        s.share();
+        let ports: Vec<_> = free_ports(10)?.iter().map(u16::to_string).collect();
+        let script = source().join("tests/e2e/tests/console/console.test.mjs");
+        let mut node = command_with(&find_program("node")?, [script], &[("PORTS", &ports.join(","))]);
+        node.env("PROGRAM", replicator()).env("FOLDER", s.dir()).env("CHROMIUM", Device::Chromium.program()?);
+        run_command(node.into(), SILENCE_MAX).await?.exits(0).map(drop)
     });
 }
