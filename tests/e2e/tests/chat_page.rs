@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, Result, ensure};
 use replicator_tests::{
-    Browser, Cluster, DEFAULT_TIMEOUT, Scenario, Tab, Way, chat, module, replicator, run, scenario,
+    Browser, Cluster, DEFAULT_TIMEOUT, Device, Scenario, Tab, Way, chat, find_program, module, replicator, run,
+    scenario, source,
 };
 use serde_json::json;
 use tokio::{
@@ -20,6 +21,9 @@ window.type = (name, text) => {
   const field = document.querySelector(`[name="${name}"]`);
   field.value = text;
   field.dispatchEvent(new Event("input", { bubbles: true }));
+};
+window.typePassword = (text) => {
+  for (const { name } of document.querySelectorAll("[type=password]")) type(name, text);
 };
 window.click = (selector) => document.querySelector(selector).click();
 window.press = (text) => [...document.querySelectorAll("button")].find((button) => button.textContent === text).click();
@@ -88,7 +92,7 @@ async fn open_login(browser: &mut Browser, url: &str) -> Result<Tab> {
 /// Submits the login form, and waits for the account's conversations.
 async fn submit_login(browser: &mut Browser, tab: &Tab, name: &str, password: &str) -> Result<()> {
     browser
-        .evaluate(tab, &format!("type('name', '{name}'); type('password', '{password}'); click('.primary')"))
+        .evaluate(tab, &format!("type('name', '{name}'); typePassword('{password}'); click('.primary')"))
         .await?;
     browser.shows(tab, "document.querySelector('.me bdi')?.innerText", json!(name)).await
 }
@@ -113,6 +117,23 @@ async fn say(browser: &mut Browser, tab: &Tab, text: &str) -> Result<()> {
     browser.shows(tab, "document.querySelector('.composer .primary').disabled", json!(false)).await?;
     browser.evaluate(tab, "click('.composer .primary')").await?;
     Ok(())
+}
+
+/// Runs the tests in `statemachine/chat/web/test/chromium`, which need real clicks, and calls that are delayed or lost.
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
+fn page_shows_only_what_is_true() {
+    scenario(async |s| {
+        let (npm, web) = (find_program("npm")?, source().join("statemachine/chat/web").display().to_string());
+        let modified = |file: &str| std::fs::metadata(format!("{web}/{file}")).and_then(|file| file.modified()).ok();
+        if modified("node_modules/.package-lock.json") < modified("package-lock.json") {
+            run(&npm, ["ci", "--prefix", &web], &[]).await?.exits(0)?;
+        }
+        let (_cluster, url) = start_open_chat(s, "").await?;
+        let (browser, program) = (Device::Chromium.program()?.display().to_string(), chat().display().to_string());
+        let environment = [("CHAT_URL", url.as_str()), ("CHAT_PROGRAM", &program), ("BROWSER", &browser)];
+        run(&npm, ["run", "--prefix", &web, "test:chromium"], &environment).await?.exits(0).map(drop)
+    });
 }
 
 #[test]
@@ -164,7 +185,7 @@ fn two_people_talk_in_browsers_while_a_node_dies() {
         say(&mut browser, &alice, "Hidden").await?;
         browser.shows(&bob, &format!("said().endsWith('Hidden') && ({badge})"), json!("1")).await?;
         browser.evaluate(&alice, "type('message', 'a draft')").await?;
-        browser.evaluate(&bob, "document.querySelector('dialog').close()").await?;
+        browser.evaluate(&bob, "click('dialog header button')").await?;
         browser.shows(&bob, badge, json!("none")).await?;
 
         write_to(&mut browser, &bob, "carol").await?;
@@ -218,7 +239,7 @@ fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
         let tab = open_login(&mut browser, &format!("http://{endpoint}")).await?;
         browser.evaluate(&tab, "click('#register')").await?;
         browser.shows(&tab, "document.querySelector('h1').innerText", json!("Create an account")).await?;
-        browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
+        browser.evaluate(&tab, "type('name', 'bob'); typePassword('secret'); click('.primary')").await?;
         browser.shows(&tab, "!!document.querySelector('[name=invitation]')", json!(true)).await?;
         let code = operate(&["invitation"]).await?.stdout;
         browser.evaluate(&tab, &format!("type('invitation', '{}'); click('.primary')", code.trim())).await?;
@@ -226,7 +247,7 @@ fn page_asks_for_an_invitation_and_ends_when_its_account_is_blocked() {
 
         operate(&["block", "bob"]).await?;
         browser.shows(&tab, ALERT, json!("This browser has been logged out.")).await?;
-        browser.evaluate(&tab, "type('name', 'bob'); type('password', 'secret'); click('.primary')").await?;
+        browser.evaluate(&tab, "type('name', 'bob'); typePassword('secret'); click('.primary')").await?;
         browser.shows(&tab, &format!("{ALERT}.includes('is blocked')"), json!(true)).await?;
         Ok(())
     });
