@@ -91,9 +91,7 @@ async fn open_login(browser: &mut Browser, url: &str) -> Result<Tab> {
 
 /// Submits the login form, and waits for the account's conversations.
 async fn submit_login(browser: &mut Browser, tab: &Tab, name: &str, password: &str) -> Result<()> {
-    browser
-        .evaluate(tab, &format!("type('name', '{name}'); typePassword('{password}'); click('.primary')"))
-        .await?;
+    browser.evaluate(tab, &format!("type('name', '{name}'); typePassword('{password}'); click('.primary')")).await?;
     browser.shows(tab, "document.querySelector('.me bdi')?.innerText", json!(name)).await
 }
 

@@ -42,7 +42,7 @@ test("a new password is typed twice, a wrong guess isn't kept, and only the vali
   equal(await page.locator(".login :focus").count(), 1);
   await page.click("#recover");
   equal(await page.getByLabel("New password", { exact: true }).inputValue(), "");
-  await page.click("#register");
+  for (const mode of ["#login", "#register"]) await page.click(mode);
   await fill(page, { password: PASSWORD, repeated: "a typo" });
   await page.keyboard.press("Enter");
   await showsError(page, "The two passwords differ.");
