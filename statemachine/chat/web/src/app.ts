@@ -28,7 +28,7 @@ export const recoveryOffer = signal<{ isUsedUp: boolean; password: string }>();
 /** The recovery code that this page has created last, until the user has written it down or it becomes invalid. */
 export const recoveryCode = signal("");
 /** The outcome of an action whose form was closed before the action ended. */
-export const lateOutcome = signal("");
+export const lateOutcome = signal<{ text: string; isError: boolean }>();
 
 /** The route: `/` for the list, `/c/ID` or `/c/ID/MESSAGE` for a conversation, `/to/NAME` for one without messages. */
 export const path = signal(routeOf(location));
@@ -138,8 +138,8 @@ export async function deleteAccount(open: Chat, withMessages: boolean) {
 /** Closes the chat, and shows the login form with a reason. */
 export function leave(reason = "", to = "/") {
   chat.value?.close();
-  chat.value = recoveryOffer.value = undefined;
-  recoveryCode.value = lateOutcome.value = "";
+  chat.value = recoveryOffer.value = lateOutcome.value = undefined;
+  recoveryCode.value = "";
   leaveTab();
   history.replaceState(null, "", urlOf(to));
   path.value = to;

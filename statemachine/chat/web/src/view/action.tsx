@@ -40,7 +40,7 @@ export function useAction(name: string): Action {
     );
     running.value = new Set([...running.value].filter((other) => other !== id));
     if (isMounted.current) setOutcome({ text, isError });
-    else if (text && chat.peek() === owner) lateOutcome.value = `${name}: ${text}`;
+    else if (text && chat.peek() === owner) lateOutcome.value = { text: `${name}: ${text}`, isError };
   };
   const isRunning = running.value.has(id);
   const progress = (

@@ -22,9 +22,9 @@ export const LinkState = ({ isStale }: { isStale: boolean }) => (
       </p>
     )}
     {lateOutcome.value && (
-      <p class="link-state" role="alert">
-        {visible(lateOutcome.value)}{" "}
-        <button type="button" onClick={() => (lateOutcome.value = "")}>
+      <p class={lateOutcome.value.isError ? "link-state failed" : "link-state"} role="alert">
+        {visible(lateOutcome.value.text)}{" "}
+        <button type="button" onClick={() => (lateOutcome.value = undefined)}>
           OK
         </button>
       </p>

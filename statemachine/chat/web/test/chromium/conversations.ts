@@ -185,7 +185,7 @@ test("a removed member is told, and keeps her draft and her queued message", asy
   await checkScreen(page, "removed");
   await button(page, /^Back/).click();
   await page.reload();
-  await page.locator(".entry", { hasText: LONG_GROUP }).waitFor();
+  await page.locator(".entry .name", { hasText: LONG_GROUP }).waitFor();
   await checkScreen(page, "removed-list");
   await page.locator(".entry", { hasText: LONG_GROUP }).click();
   await shows(page, "queued");
