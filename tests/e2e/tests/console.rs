@@ -97,7 +97,7 @@ impl Page {
     /// Runs the command of the open dialog, and closes the dialog.
     async fn confirm(&mut self) -> Result<()> {
         self.shows("press('Run', 'dialog button')").await?;
-        self.shows("press('Close', 'dialog button')").await
+        self.shows("!!document.querySelector('dialog .success') && press('Close', 'dialog button')").await
     }
 }
 

@@ -112,7 +112,7 @@ export async function tryOperateActions(t, { page }) {
   });
   await t.test("snapshot save", () => Promise.all([page.waitForEvent("download"), tryDialog(page, button(page, "Save a backup…"))]));
   await t.test("limits", () => tryDialog(page, button(page, "Change…"), { fill: () => page.getByLabel("Recent events").fill("3 MiB"), result: /is 3 MiB/ }));
-  await t.test("workflows --cancel", () => tryDialog(page, button(row(page, "Workflows", "reservation-1 "), "Cancel…")));
+  await t.test("workflows --cancel", () => tryDialog(page, button(row(page, "Workflows", /reservation-1 /), "Cancel…")));
   await t.test("workflows --end", () => tryDialog(page, button(row(page, "Workflows", "faulty"), "End…")));
   await t.test("timers --end", () => tryDialog(page, button(row(page, "Timers", "remind"), "End…")));
   await t.test("fetches --give-up", () => tryDialog(page, button(page, "Give up…")));
@@ -139,23 +139,27 @@ export async function tryMemberActions(t, { page, nodes, extra, successor }) {
   });
 }
 
-/** Tries the faults of a demo with a node `w1`, and undoes them. */
+/** Tries the faults of a demo with one node, and undoes them. */
 export async function tryFaults(t, page) {
-  const [card, details, toolbar] = [page.locator(".node", { hasText: "w1" }), page.locator(".details"), page.locator(".toolbar")];
-  const tryButton = (scope, name, undo) => tryAction(page, { scope, trigger: doubleClick(button(scope, name)), done: () => button(scope, undo).click() });
-  const trySelect = (label, value) => {
-    const select = details.getByLabel(label);
-    const done = () => select.and(page.locator(":enabled")).selectOption("0");
-    return tryAction(page, { scope: details, trigger: () => select.selectOption(value), done });
+  const [card, details, toolbar] = [page.locator(".node"), page.locator(".details"), page.locator(".toolbar")];
+  const tryButton = async (scope, name, undo) => {
+    await tryAction(page, { scope, trigger: doubleClick(button(scope, name)), done: () => button(scope, undo).waitFor() });
+    await button(scope, undo).click();
   };
-  await t.test("disconnect", () => tryButton(card, "Disconnect w1", "Connect w1"));
+  const trySelect = async (label, value) => {
+    const select = details.getByLabel(label);
+    await tryAction(page, { scope: details, trigger: () => select.selectOption(value), done: () => details.locator(".running").waitFor({ state: "detached" }) });
+    equal(await select.inputValue(), value);
+    await select.selectOption("0");
+  };
+  await t.test("disconnect", () => tryButton(card, "Disconnect n1", "Connect n1"));
   await card.locator(".face").click();
   await t.test("freeze", () => tryButton(details, "Freeze", "Let it continue"));
   await t.test("slow down", () => trySelect("Slow down", "20"));
   await t.test("clock", () => trySelect("Clock", "60"));
   await button(details, "Close").click();
-  await t.test("kill", () => tryButton(card, "Kill w1", "Start w1"));
+  await t.test("kill", () => tryButton(card, "Kill n1", "Start n1"));
   const isIdle = () => toolbar.and(page.locator("[aria-busy=false]")).waitFor();
   await t.test("load", () => tryAction(page, { scope: toolbar, trigger: () => toolbar.locator("input").fill("1"), done: isIdle }));
-  await t.test("kill the primary", () => tryAction(page, { scope: toolbar, trigger: doubleClick(toolbar.locator(".kill")), done: () => shows(page.locator(".events"), "n1 was killed") }));
+  await t.test("kill the primary", () => tryAction(page, { scope: toolbar, trigger: doubleClick(toolbar.locator(".kill")), done: () => button(card, "Start n1").waitFor() }));
 }

@@ -162,6 +162,16 @@ test("the timer that deletes old runs can't be ended", async () => {
   await checkLayout(page, "operate");
 });
 
+test("the cluster and its logs fit a phone, with a long name", async () => {
+  await goTo(page, "Logs");
+  await shows(page.locator(".logs"), "this step always fails");
+  await checkLayout(page, "logs");
+  await goTo(page, "Cluster");
+  await page.locator(".face", { hasText: nodes[2].name }).click();
+  await shows(page, "Continuous backup");
+  await checkLayout(page, "cluster");
+});
+
 test("a load that fails says so, and is repeated", async () => {
   await reload("cluster");
   await page.route(/api\/(run|state)$/, (route) => route.abort());
@@ -181,7 +191,7 @@ test("no action runs twice or is reported wrongly, with a double click, a refusa
   nodes.push(startNode(extra, [], `votes = false\n${settings}`), startNode(successor, [], settings));
   await tryMemberActions(t, { page, nodes, extra, successor });
 
-  const demo = await startDemo("--mode", "chain", "--nodes", "2");
+  const demo = await startDemo("--nodes", "1");
   t.after(() => demo.stop());
   const demoPage = await open(browser, demo.address);
   await tryFaults(t, demoPage);

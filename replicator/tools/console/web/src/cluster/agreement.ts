@@ -135,9 +135,8 @@ export function agree(surveyed: Sample, time: number, faults: Faults | null = nu
     nodes.some(({ status, doubtedSince }) => status && !status.witness && status.primary_node_id === named && doubtedSince === undefined);
   const primary = head && !faultOf(head) && ((leads && !isIsolated(head)) || (isVouchedFor && !sample.write_refusal)) ? named : undefined;
 
-  const hasContact = ({ status }: AgreedNode) => (status?.round_trips.length ?? 0) > 0;
-  const isLeftOut = (node: AgreedNode) => NO_CONTACT.test(node.message) && !hasContact(node) && nodes.some(hasContact);
-  const isPrimaryAlone = head !== undefined && primary !== undefined && topology.replicas.length === 1 && (faults?.nodes[primary]?.is_disconnected === true || isLeftOut(head));
+  const isLastReplica = head !== undefined && primary !== undefined && topology.replicas.length === 1 && nodes.length > 1;
+  const isPrimaryAlone = isLastReplica && (faults?.nodes[primary]?.is_disconnected === true || isLeftOut(head, nodes));
 
   for (const node of nodes) {
     const last = nodeOf(before, node.name);
@@ -208,6 +207,11 @@ function seemsIsolated(node: NodeStatus, last: NodeStatus | undefined, { isChain
   return isOutdated || NO_CONTACT.test(node.detail);
 }
 
+const hasContact = ({ status }: AgreedNode) => (status?.round_trips.length ?? 0) > 0;
+
+/** Whether `node` reaches no other member and complains of it, while some of the `nodes` reach each other. */
+const isLeftOut = (node: AgreedNode, nodes: AgreedNode[]) => NO_CONTACT.test(node.message) && !hasContact(node) && nodes.some(hasContact);
+
 /** Names what a demo has done to a node. The only replica works without links, so it stays the primary. */
 function describeFault(faults: NodeFaults | undefined, isOnlyReplica: boolean) {
   if (faults?.is_dead) return "killed";
@@ -228,6 +232,6 @@ function judgeService(now: Agreement, hasMember: boolean, before?: Agreement): S
     return canElect && !isOverdue ? "electing" : "stopped";
   }
   if (now.isStuck && before?.isStuck) return "stalled";
-  const isWhole = members.every((node) => takesPart(node) && (node.condition !== LONE_PRIMARY || members.length === 1)) && now.replicas.every((name) => members.some((node) => node.name === name));
+  const isWhole = members.every((node) => takesPart(node) && node.condition !== LONE_PRIMARY) && now.replicas.every((name) => members.some((node) => node.name === name));
   return isWhole ? "works" : "degraded";
 }
