@@ -205,8 +205,8 @@ test("removed and replaced nodes no longer count when they are stopped", async (
 });
 
 test("a refusal is shown, although the command has printed a result", async () => {
-  // The second module has run, so the log needs it. The page offers to delete it once it is no longer the previous one.
-  await replicator("module", "activate", "latest.wasm");
+  // The log needs the first module. The page offers to delete it once it is neither the active nor the previous one.
+  for (const name of ["second", "latest"]) await replicator("module", "activate", `${name}.wasm`);
   await reload("operate");
   await button(page, "Delete…").click();
   await button(dialog, "Run").click();

@@ -6,7 +6,7 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { ActionStatus } from "../view/action";
 import { bytes, count } from "../view/units";
-import { type AgreedNode, type Agreement, isCut, isDown, nodeOf, takesPart, takesWrites } from "./agreement";
+import { type AgreedNode, type Agreement, isCut, isDown, LONE_PRIMARY, nodeOf, takesPart, takesWrites } from "./agreement";
 import { Details } from "./details";
 import { useFaultAction } from "./faults";
 import { type Box, CLIENTS, layOut } from "./layout";
@@ -124,7 +124,7 @@ function Card({ node, now, style }: { node: AgreedNode; now: Agreement; style: R
   const [action, setFault] = useFaultAction();
   const handicaps = [faulty?.delay_ms && `${faulty.delay_ms} ms slower`, faulty?.clock_ahead_s && "wrong clock"].filter(Boolean).join(", ");
   const notes = [describePlacement(node), (takesPart(node) && handicaps) || progressOf(node, now)];
-  const tone = condition === "primary" ? "primary" : takesPart(node) ? "" : isDown(node) || isCut(node) ? "dead" : "waiting";
+  const tone = condition === "primary" || condition === LONE_PRIMARY ? "primary" : takesPart(node) ? "" : isDown(node) || isCut(node) ? "dead" : "waiting";
   return (
     <li class={`node ${tone}`} style={style} aria-busy={action.isRunning}>
       <button type="button" class="face" aria-expanded={selected.value === name} onClick={() => (selected.value = selected.value === name ? undefined : name)}>

@@ -45,9 +45,8 @@ export function RequestsPage() {
           <input class="grows" value={filter.method} placeholder="Method" aria-label="Method" onChange={({ currentTarget }) => set({ method: currentTarget.value.trim() })} />
           {(["since", "until"] as const).map((end) => (
             <label key={end} class="check period">
-              {end === "since" ? "From" : "To"}
+              {end === "since" ? "From" : "To"} (UTC)
               <input type="datetime-local" max="9999-12-31T23:59" value={filter[end]} onChange={({ currentTarget }) => set({ [end]: currentTarget.value })} />
-              UTC
             </label>
           ))}
           <label class="check">
