@@ -322,7 +322,7 @@ fn used_recovery_code_logs_out_other_devices_and_is_replaced() {
         }
         browser.evaluate(&lost, "click('dialog .row button:last-child')").await?;
         browser.shows(&lost, "document.querySelector('h1').innerText", json!("Log in")).await?;
-        browser.evaluate(&tab, "click('.logins button')").await?;
+        browser.evaluate(&tab, "click('details:has(.logins) summary'); click('.logins button')").await?;
         browser
             .shows(&tab, "document.querySelector('.error')?.innerText", json!("That login had already ended."))
             .await?;

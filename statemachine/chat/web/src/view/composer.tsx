@@ -65,7 +65,7 @@ export function Composer({ chat, place, refused, sent, editLast }: Props) {
     const { style, scrollHeight } = resized(input.current!);
     style.height = `${scrollHeight}px`;
   }, [text]);
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (!refused || !isEmpty(current())) return;
     returnToDraft(chat, place, refused);
     setProblem(`Not sent: ${refused.error}`);
