@@ -22,7 +22,10 @@ export const button = (scope, name) => scope.getByRole("button", { name, exact: 
 export const section = (page, name) => page.getByRole("region", { name, exact: true });
 export const row = (page, sectionName, hasText) => section(page, sectionName).locator("li", { hasText });
 export const shows = (scope, text) => scope.getByText(text).first().waitFor();
-export const goTo = (page, tab) => page.getByRole("link", { name: tab, exact: true }).click();
+export const goTo = (page, tab) => page.getByRole("link", { name: tab, exact: true }).click().then(() => page.locator("nav [aria-current]", { hasText: tab }).waitFor());
+
+/** Waits until all sections are loaded, so that no button moves away between a press and its release. */
+export const waitUntilLoaded = (page) => page.waitForFunction(() => !document.querySelector("main [aria-busy=true]") && !document.body.textContent.includes("Loading…"));
 
 export async function closeDialog(page) {
   await button(page.locator("dialog"), "Close").click();

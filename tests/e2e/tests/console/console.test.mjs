@@ -9,7 +9,7 @@ import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { tryDataActions, tryFaults, tryMemberActions, tryOperateActions } from "./actions.mjs";
-import { button, checkLayout, closeDialog, goTo, hasNone, intercept, launch, open, row, section, shows } from "./browser.mjs";
+import { button, checkLayout, closeDialog, goTo, hasNone, intercept, launch, open, row, section, shows, waitUntilLoaded } from "./browser.mjs";
 import { execute, FOLDER, newNode, startConsole, startDemo, startNode } from "./programs.mjs";
 
 // A server that never responds keeps the service's fetch pending.
@@ -46,6 +46,7 @@ async function reload(tab) {
   await page.unrouteAll();
   await page.goto("about:blank");
   await page.goto(`${home}#${tab}`);
+  await waitUntilLoaded(page);
 }
 const home = page.url();
 
