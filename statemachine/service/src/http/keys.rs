@@ -1,8 +1,9 @@
 //! Decides who owns the `Idempotency-Key` of a request to a route.
 //!
-//! The reply is stored for the *scope* that the handler names, or else for the caller's user or login. A handler names
-//! its scope only when it calls its request, and a retry may fail a check before that. So the key is also marked as used
-//! for the caller's tokens, which a run knows from its start.
+//! A key belongs to `cx.user`, and to the *scope*: a name that the handler gives to a caller whom only the service knows.
+//! The handler passes the scope with its request, but a retry may fail a check before that, as when it has bought the last
+//! item itself. So the key is also marked as used for the caller's tokens, which a run knows from its start. Callers
+//! without such tokens share one mark.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::sha256;
 
 use super::{
-    run::{TOKEN_PREFIX, hash_token},
+    run::{TOKEN_BYTES, TOKEN_PREFIX, hash_token},
     wire::{self, Headers, KEY_SPENT, KeyOwner, REPLAYED},
 };
 use crate::{
@@ -19,10 +20,10 @@ use crate::{
     once::{KeyError, Sender, StoredAnswers},
 };
 
-/// The length of a token from [`Run::new_token`](super::Run::new_token).
-const TOKEN_BYTES: usize = 43;
 /// The stored scope of a key for which the handler has named none: the result of [`hash_tokens`] for no tokens.
 const NO_SCOPE: &str = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU";
+/// The scope under which a key is marked as used, if the handler has named a scope and the caller has no tokens.
+const NO_TOKENS: &str = "-";
 
 /// An idempotency key with its owners, as the log has it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -40,9 +41,16 @@ pub(super) struct RouteKey {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UsedBy {
     Nobody,
-    /// An anonymous caller without a scope. All of them share their keys.
+    /// An anonymous caller without tokens, who may or may not be the present caller.
     Anybody,
     Caller,
+}
+
+impl UsedBy {
+    /// Tells who has used a key that was found in the namespace of `login`.
+    const fn of(login: Option<&User>) -> Self {
+        if login.is_some() { Self::Caller } else { Self::Anybody }
+    }
 }
 
 impl RouteKey {
@@ -67,9 +75,9 @@ impl RouteKey {
         let owner = self.owning_login(login, cx.user.as_ref());
         match self.tokens.as_deref() {
             Some(tokens) if is_used(login, None, tokens) => UsedBy::Caller,
-            _ if !is_used(owner, cx.user.as_ref(), NO_SCOPE) => UsedBy::Nobody,
-            _ if owner.is_some() => UsedBy::Caller,
-            _ => UsedBy::Anybody,
+            None if is_used(login, None, NO_TOKENS) => UsedBy::of(login),
+            _ if is_used(owner, cx.user.as_ref(), NO_SCOPE) => UsedBy::of(owner),
+            _ => UsedBy::Nobody,
         }
     }
 
@@ -102,7 +110,8 @@ impl RouteKey {
             return Ok(true);
         }
         // One token may act for several scopes, whose keys are separate.
-        let marked = self.tokens.as_ref().map_or(Ok(true), |tokens| cx.mark_key(&self.key, login, tokens));
+        let mark = self.tokens.as_deref().or(self.scope.as_ref().map(|_| NO_TOKENS));
+        let marked = mark.map_or(Ok(true), |mark| cx.mark_key(&self.key, login, mark));
         match marked.map_err(explain)? || self.scope.is_some() {
             true => Ok(false),
             false => Err(explain(KeyError::Reused(self.key.clone()))),

@@ -27,6 +27,8 @@ use crate::{
 
 /// A token begins with this, so that scanners for leaked secrets can recognise it.
 pub(super) const TOKEN_PREFIX: &str = "rsmtoken";
+/// The length of a token from [`Run::new_token`].
+pub(super) const TOKEN_BYTES: usize = 43;
 /// The bytes by which the head of a run's query may grow before the next run.
 const HEAD_GROWTH_BYTES: usize = 64;
 const STRAYED: &str = "the handler has taken another path than before its request, so it depends on something that \
@@ -297,10 +299,13 @@ impl Run {
         match (self.has_called.get(), self.reply.is_some()) {
             (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
             (false, true) => panic!("{STRAYED}"),
-            (false, false) if self.key_used_by == UsedBy::Caller => {
-                self.reject_used_key("the handler no longer reaches that call")
-            }
-            _ => self.encode_response(&response),
+            (false, false) => match (self.key_used_by, response.status.unwrap_or(200)) {
+                // 401 says nothing about the earlier request, and lets the client renew its credentials.
+                (UsedBy::Nobody, _) | (UsedBy::Anybody, 401) => self.encode_response(&response),
+                // The client would take "sold out" for the outcome of its earlier request, which may have bought the item.
+                _ => self.reject_used_key("the handler no longer reaches that call"),
+            },
+            (true, true) => self.encode_response(&response),
         }
     }
 

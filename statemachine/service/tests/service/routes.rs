@@ -215,6 +215,25 @@ fn retry_for_the_last_item_learns_that_it_has_got_it() {
 }
 
 #[test]
+fn retry_for_the_last_item_with_other_credentials_is_not_told_that_it_is_sold_out() {
+    let member = User::from("certificate:ann");
+    for (login, scope, text_part) in [
+        (None, "ann", "perhaps by another"),
+        (None, "", "perhaps by another"),
+        (Some(&member), "ann", "executed already"),
+    ] {
+        let mut door = Harness::<Door>::new();
+        let mut buy = |key, cookie| {
+            let request = post("/last", "").with_header("idempotency-key", key).with_header("key", scope);
+            let response = door.fetch(login, &request.with_header("cookie", cookie));
+            (text(&response).0, text(&response).1.contains(text_part))
+        };
+        let responses = [buy("1", "jwt=a.b.c"), buy("1", "jwt=a.b.c"), buy("1", "jwt=renewed"), buy("2", "jwt=a.b.c")];
+        assert_eq!(responses, [(200, false), (409, true), (409, true), (402, false)], "{login:?} {scope}");
+    }
+}
+
+#[test]
 fn retry_that_fails_a_check_learns_that_its_request_was_executed() {
     let mut door = Harness::<Door>::new();
     door.fetch(None, &post("/lock", "sesame"));
@@ -229,7 +248,7 @@ fn retry_that_fails_a_check_learns_that_its_request_was_executed() {
 }
 
 #[test]
-fn strangers_key_changes_no_response_of_the_handler() {
+fn strangers_key_does_not_hide_that_a_login_is_needed() {
     let mut door = Harness::<Door>::new();
     let statuses =
         ["/", "/logout"].map(|path| door.fetch(None, &post(path, "").with_header("idempotency-key", "1")).status);

@@ -29,6 +29,8 @@ const TARGET_BYTES_MAX: usize = 8 << 10;
 const HASHES_MAX: usize = 8;
 /// How often a handler's request may turn out to be stale. Each attempt is a log entry.
 const STALE_REPLIES_MAX: usize = 16;
+const KEY_EXHAUSTED: &str =
+    "this idempotency key was used for too many other requests, perhaps by another caller: use random keys";
 
 /// Why the host responds with an error of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +178,7 @@ impl Exchange {
     /// nothing about a guess.
     fn check_key(&self, owner: &KeyOwner) -> Result<(), Rejection> {
         match self.keyed.as_ref().is_some_and(|keyed| keyed.is_exhausted(owner, self.head.time_us)) {
-            true => reject(422, "this idempotency key was used for too many other requests".to_owned()),
+            true => reject(422, KEY_EXHAUSTED.to_owned()),
             false => Ok(()),
         }
     }
