@@ -233,7 +233,7 @@ pub fn examine(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
 pub fn check_outline(bytes: &[u8]) -> Result<(ModuleInfo, Shape), LoadError> {
     if bytes.len() > MODULE_BYTES_MAX {
         return Err(LoadError::Form(format!(
-            "the module has {} bytes, at most {MODULE_BYTES_MAX} are taken; strip it, and build it for size. {DEBUG_ADVICE}",
+            "the module has {} bytes, at most {MODULE_BYTES_MAX} are taken; use fewer packages, or strip it. {DEBUG_ADVICE}",
             bytes.len()
         )));
     }

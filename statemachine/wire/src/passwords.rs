@@ -24,7 +24,7 @@ pub fn check_name(method: &str, name: &str, fit_for_log: &[&str]) -> Result<(), 
     }
     Err(format!(
         "the request `{method}` takes `{name}`, which the log and all backups would keep in plain text. Take passwords by \
-         `accounts`, or by a route that lists its `passwords`. If this is no secret, add \"{method}.{name}\" to the service's \
+         `accounts`, or in a route that passes only their hashes on. If this is no secret, add \"{method}.{name}\" to the service's \
          list `fit_for_log` (Rust) or `fitForLog` (TypeScript). See \"Passwords in arguments\" in the changelog"
     ))
 }

@@ -71,7 +71,7 @@ pub enum StoreModuleError {
     #[error("the module is refused: {0}")]
     Refused(replicator_machine::LoadError),
     #[error(
-        "the module has more than {MODULE_BYTES_MAX} bytes, the most that is taken; strip it, and build it for size. {}",
+        "the module has more than {MODULE_BYTES_MAX} bytes, the most that is taken; use fewer packages, or strip it. {}",
         replicator_machine::load::DEBUG_ADVICE
     )]
     TooLarge,
