@@ -41,6 +41,15 @@ use super::{
 
 /// The client-streaming gRPC methods.
 const STREAMING_METHODS: [&str; 4] = ["/ExecuteStream", "/QueryStream", "/UploadModule", "/ServerReflectionInfo"];
+/// The methods whose message may name a session. [`ClientApi`](super::client::ClientApi) charges their anonymous calls
+/// to a rate limit, once it has read that message.
+const SESSION_METHODS: [&str; 5] = [
+    "/replicator.v1.ReplicatorService/Execute",
+    "/replicator.v1.ReplicatorService/Query",
+    "/replicator.v1.ReplicatorService/Subscribe",
+    "/replicator.v1.ReplicatorService/KeepAlive",
+    "/replicator.v1.ReplicatorService/CloseSession",
+];
 /// The error for a call without a [`ConnectionOrigin`]. The server attaches an origin to every call, so this indicates
 /// a bug.
 pub(super) const UNKNOWN_ORIGIN: &str = "nobody knows where this call comes from";
@@ -109,12 +118,16 @@ fn admit<B>(
         Caller::Anybody if users.admits_public() => NOT_ANONYMOUS,
         Caller::Anybody => NOT_PUBLIC,
     };
+    let limit = || users.network(origin, request.headers()).map_or(Ok(Duration::ZERO), |from| users.limit(from, None));
     let delay = match level {
         // The caller is anonymous. API requests such as logins are rate-limited, but files and health checks aren't.
         AccessLevel::Everybody if !(users.admits_public() && method.starts_with("/v1/")) => Duration::ZERO,
-        AccessLevel::Everybody => users.limit(origin, request.headers())?,
+        AccessLevel::Everybody => limit()?,
         AccessLevel::Public if users.is_signed_webhook(request) => Duration::ZERO,
-        AccessLevel::Public if users.admits_public() && !has_unknown_token => users.limit(origin, request.headers())?,
+        AccessLevel::Public if users.admits_public() && !has_unknown_token => match SESSION_METHODS.contains(&method) {
+            true => Duration::ZERO,
+            false => limit()?,
+        },
         _ if method == "/v1/webhook" => {
             let wrong = users.wrong_signatures(Some(origin), request.headers());
             wrong.check()?;
@@ -526,7 +539,7 @@ mod tests {
         let access = AccessConfig { public: true, public_calls_per_sec: 1, ..AccessConfig::default() };
         let mut service = AccessControlled::new(Silent, &Users::new(&access, false));
         let mut calls = [(); 12].map(|()| {
-            let mut request = request(QUERY);
+            let mut request = request("/replicator.v1.ReplicatorService/OpenSession");
             request.extensions_mut().insert(ConnectionOrigin::new(Caller::Anybody, "192.0.2.1:5".parse().ok(), None));
             service.call(request)
         });

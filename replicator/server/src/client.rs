@@ -42,11 +42,11 @@ pub(super) struct ClientApi {
 
 /// A call's deadline and its caller's identity.
 pub(super) struct CallContext {
-    pub(super) deadline: Instant,
+    deadline: Instant,
     user: Option<User>,
     audience: Audience,
     caller: CallerId,
-    /// The caller's IP network, for the quota of anonymous sessions. `None` unless the caller is anonymous.
+    /// The caller's IP network, for the limits on anonymous callers. `None` unless the caller is anonymous.
     network: Option<IpAddr>,
     /// The seed for a query's random numbers, if all replicas must use the same seed.
     seed: Option<Seed>,
@@ -57,25 +57,6 @@ impl ClientApi {
         result.map(Response::new).map_err(|error| errors::error_with_details(&self.node, error).into())
     }
 
-    /// Returns the caller's IP network, or `None` unless the caller is anonymous.
-    fn anonymous_network<T>(&self, request: &Request<T>) -> Option<IpAddr> {
-        let extensions = request.extensions();
-        let (caller, headers) = (extensions.get::<AdmittedCaller>()?, request.metadata().as_ref());
-        self.network_if_anonymous(caller, extensions.get::<ConnectionOrigin>(), headers)
-    }
-
-    fn network_if_anonymous(
-        &self,
-        caller: &AdmittedCaller,
-        origin: Option<&ConnectionOrigin>,
-        headers: &HeaderMap,
-    ) -> Option<IpAddr> {
-        caller.is_anonymous.then(|| {
-            let network = origin.and_then(|origin| self.users.network(origin, headers));
-            network.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
-        })
-    }
-
     /// Builds the context of a call that has passed access control.
     pub(super) fn context_of(
         &self,
@@ -83,7 +64,10 @@ impl ClientApi {
         origin: Option<&ConnectionOrigin>,
         headers: &HeaderMap,
     ) -> CallContext {
-        let network = self.network_if_anonymous(&caller, origin, headers);
+        let network = caller.is_anonymous.then(|| {
+            let network = origin.and_then(|origin| self.users.network(origin, headers));
+            network.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+        });
         let id = caller_id(&self.users, &caller, origin, headers);
         CallContext {
             deadline: deadline_in(headers),
@@ -101,12 +85,33 @@ impl ClientApi {
         self.context_of(caller, request.extensions().get(), request.metadata().as_ref())
     }
 
+    /// Waits until an anonymous `call` is within its rate limit: that of its session if that is open, and otherwise that
+    /// of its network. The call's time starts after the wait.
+    async fn wait_for_turn(&self, call: &mut CallContext, session_id: &[u8]) -> Result<(), Status> {
+        let Some(network) = call.network else { return Ok(()) };
+        // Boxed, so that the calls of other callers don't reserve memory for the timers.
+        Box::pin(async {
+            let session = match session(session_id) {
+                Ok(session) if matches!(self.node.sessions.has_session(session).await, Ok(true)) => Some(session),
+                _ => None,
+            };
+            let delay = self.users.limit(network, session)?;
+            if !delay.is_zero() {
+                call.deadline += delay;
+                tokio::time::sleep(delay).await;
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Implements `Execute`, for both tonic's router and the fast path.
     pub(super) async fn execute_one(
         &self,
-        call: CallContext,
+        mut call: CallContext,
         request: pb::ExecuteRequest,
     ) -> Result<pb::ExecuteResponse, Status> {
+        self.wait_for_turn(&mut call, &request.session_id).await?;
         let mut request = parse(&self.node, call.user, call.caller, request)?;
         if let Some(network) = call.network {
             self.admit_anonymous_use(request.session, network, call.deadline).await?;
@@ -121,9 +126,10 @@ impl ClientApi {
     /// Implements `Query`, for both tonic's router and the fast path.
     pub(super) async fn query_one(
         &self,
-        call: CallContext,
+        mut call: CallContext,
         request: pb::QueryRequest,
     ) -> Result<pb::QueryResponse, Status> {
+        self.wait_for_turn(&mut call, &request.session_id).await?;
         let CallContext { user, audience, caller, seed, deadline, .. } = call;
         Ok(query::query_with_seed(&self.node, user, audience, caller, request, seed, deadline).await?)
     }
@@ -161,7 +167,7 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<pb::OpenSessionRequest>,
     ) -> Result<Response<pb::OpenSessionResponse>, Status> {
-        let (deadline, network) = (deadline(&request), self.anonymous_network(&request));
+        let CallContext { deadline, network, .. } = self.context_of_request(&request);
         let mut ttl_us = request.into_inner().ttl_ms.saturating_mul(1_000);
         let state = current_state(&self.node, deadline).await?;
         let mut slot = None;
@@ -196,10 +202,11 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<pb::CloseSessionRequest>,
     ) -> Result<Response<pb::CloseSessionResponse>, Status> {
-        let deadline = deadline(&request);
+        let mut call = self.context_of_request(&request);
+        self.wait_for_turn(&mut call, &request.get_ref().session_id).await?;
         let closed = async {
             let session = session(&request.get_ref().session_id)?;
-            let index = self.node.sessions.end_or_keep(Command::CloseSession { session }, deadline).await?;
+            let index = self.node.sessions.end_or_keep(Command::CloseSession { session }, call.deadline).await?;
             self.anonymous.remove(&session);
             Ok(pb::CloseSessionResponse { log_index: index.0 })
         };
@@ -210,9 +217,10 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<pb::KeepAliveRequest>,
     ) -> Result<Response<pb::KeepAliveResponse>, Status> {
-        let deadline = deadline(&request);
-        let session = session(&request.get_ref().session_id);
-        if let (Some(network), Ok(session)) = (self.anonymous_network(&request), &session) {
+        let mut call = self.context_of_request(&request);
+        self.wait_for_turn(&mut call, &request.get_ref().session_id).await?;
+        let (deadline, session) = (call.deadline, session(&request.get_ref().session_id));
+        if let (Some(network), Ok(session)) = (call.network, &session) {
             self.admit_anonymous_use(*session, network, deadline).await?;
         }
         let kept = async {
@@ -296,7 +304,9 @@ impl ReplicatorService for ClientApi {
         &self,
         request: Request<pb::SubscribeRequest>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let CallContext { deadline, user, caller, .. } = self.context_of_request(&request);
+        let mut call = self.context_of_request(&request);
+        self.wait_for_turn(&mut call, &request.get_ref().session_id).await?;
+        let CallContext { deadline, user, caller, .. } = call;
         let (node, application, topics) =
             (self.node.clone(), self.application.clone(), request.get_ref().topics.clone());
         let memory = memory_of(request.extensions());

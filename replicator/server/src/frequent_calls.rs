@@ -84,12 +84,9 @@ impl FrequentCalls {
             Ok(admitted) => admitted,
             Err(refused) => return std::future::ready(refused.into_http()).boxed(),
         };
-        let (turn, delay) = (caller.wait_for_turn(), caller.delay);
-        let mut call = self.api.context_of(caller, origin, request.headers());
-        call.deadline += delay; // As on the general path, the call's time starts after its wait.
+        let call = self.api.context_of(caller, origin, request.headers());
         let (api, body) = (self.api.clone(), WholeMessages::new(request.into_body(), memory, false));
         contain_panics(async move {
-            turn.await;
             match respond(&api, method, call, body).await {
                 Ok(message) => {
                     let mut response = Response::new(ResponseBody::Message { message: Some(message), _call: guard });

@@ -27,7 +27,7 @@ use std::{
 
 use replicator_environment::{ConnectionOrigin, OperatorSecret};
 use replicator_node::{Node, config::AccessConfig};
-use replicator_types::{LoginHash, User};
+use replicator_types::{LoginHash, SessionId, User};
 use tonic::{Status, codegen::http::HeaderMap};
 
 pub(crate) use self::topics::Guarded;
@@ -39,7 +39,10 @@ pub(crate) use self::{identified::bearer_in, logins::login_secret_in, openid::is
 pub(crate) use self::{
     logins::PresentedLogin, redirect::FailedLogin, redirect::LoginLink, redirect::ProviderAnswer, redirect::form,
 };
-use self::{openid::Provider, rate::RateLimit};
+use self::{
+    openid::Provider,
+    rate::{AnonymousLimits, RateLimit},
+};
 use crate::{
     http::{Application, Sessions},
     site::Site,
@@ -56,8 +59,8 @@ struct Rules {
     providers: Vec<Arc<Provider>>,
     config: AccessConfig,
     has_tls: bool,
-    anonymous: RateLimit,
-    wrong_signatures: RateLimit,
+    anonymous: AnonymousLimits,
+    wrong_signatures: RateLimit<IpAddr>,
     /// The node through which logins are stored in the cluster. None if created by [`Users::new`].
     node: Option<Arc<Node>>,
     /// The sessions in which the module's login method is called.
@@ -101,14 +104,13 @@ impl Users {
 
     fn with_node(config: &AccessConfig, has_tls: bool, node: Option<Arc<Node>>) -> Self {
         let providers = config.logins.iter().map(|login| Arc::new(Provider::new(login.clone()))).collect();
-        let [anonymous, wrong_signatures] = [config.public_calls_per_sec; 2].map(RateLimit::new);
         let (sessions, application) = (node.clone().map(Sessions::new), Application::default());
         Self(Arc::new(Rules {
             providers,
             config: config.clone(),
             has_tls,
-            anonymous,
-            wrong_signatures,
+            anonymous: AnonymousLimits::new(config.public_calls_per_sec),
+            wrong_signatures: RateLimit::new(config.public_calls_per_sec),
             node,
             sessions,
             application,
@@ -164,15 +166,16 @@ impl Users {
         WrongSignatures { limit: &self.0.wrong_signatures, address }
     }
 
-    /// Charges one call to an anonymous caller's rate limit. Returns how long the call must wait for its turn.
+    /// Charges one call of an anonymous caller in `network` to its open `session`, or else to that network. Returns how
+    /// long the call must wait for its turn.
     ///
     /// # Errors
-    /// If too many calls of the caller's address are waiting.
-    pub fn limit(&self, origin: &ConnectionOrigin, headers: &HeaderMap) -> Result<Duration, Status> {
-        let Some(address) = self.caller_address(origin, headers) else { return Ok(Duration::ZERO) };
-        self.0.anonymous.reserve(address, Instant::now()).ok_or_else(|| {
+    /// If too many calls of that session or network are waiting.
+    pub fn limit(&self, network: IpAddr, session: Option<SessionId>) -> Result<Duration, Status> {
+        self.0.anonymous.reserve(network, session, Instant::now()).ok_or_else(|| {
+            let who = if session.is_some() { "this session".to_owned() } else { network.to_string() };
             let max = self.0.config.public_calls_per_sec;
-            Status::resource_exhausted(format!("{address} makes more than {max} calls a second: wait"))
+            Status::resource_exhausted(format!("{who} makes more than {max} calls a second: wait"))
         })
     }
 }

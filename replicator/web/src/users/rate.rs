@@ -1,55 +1,92 @@
-//! Per-address rate limits, for anonymous calls and for wrong webhook signatures.
+//! Rate limits for anonymous calls, by address or by session, and for wrong webhook signatures.
 
 use std::{
     collections::HashMap,
+    hash::Hash,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use replicator_node::config::IpRange;
+use replicator_types::SessionId;
 use tonic::{Status, codegen::http::HeaderMap};
 
-/// Maximum number of tracked addresses. At the limit, expired entries are dropped. If there are none, all are reset, so
+/// Maximum number of tracked callers. At the limit, expired entries are dropped. If there are none, all are reset, so
 /// that a caller with many addresses can't lock out everybody else.
-const ADDRESSES_MAX: usize = 1 << 16;
-/// The burst size, as a duration: an address may make `rate * BURST` calls at once.
+const CALLERS_MAX: usize = 1 << 16;
+/// The burst size, as a duration: a caller may make `rate * BURST` calls at once.
 const BURST: Duration = Duration::from_secs(2);
-/// How long a call beyond the burst may wait for its turn. So at most `rate * DELAY_MAX` calls of an address wait.
+/// How long a call beyond the burst may wait for its turn. So at most `rate * DELAY_MAX` calls of a caller wait.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// A per-address leaky-bucket rate limiter.
-pub(super) struct RateLimit {
-    interval: Duration,
-    /// The time at which each address's bucket has drained. A time in the past is equivalent to a missing entry.
-    used_until: Mutex<HashMap<IpAddr, Instant>>,
+/// The rate limits of anonymous callers. A call counts against its session if it has one, and otherwise against its
+/// network.
+pub(super) struct AnonymousLimits {
+    networks: RateLimit<IpAddr>,
+    sessions: RateLimit<SessionId>,
 }
 
-impl RateLimit {
+impl AnonymousLimits {
     pub(super) fn new(per_second: u32) -> Self {
-        Self { interval: Duration::from_secs(1) / per_second.max(1), used_until: Mutex::default() }
+        // A session's burst must be saved up. Otherwise a caller could get any rate by replacing one session all the time.
+        let sessions = RateLimit { initial_debt: BURST, ..RateLimit::new(per_second) };
+        Self { networks: RateLimit::new(per_second), sessions }
+    }
+
+    /// Like [`RateLimit::reserve`], for a call from `network`. `session` must be open.
+    pub(super) fn reserve(&self, network: IpAddr, session: Option<SessionId>, now: Instant) -> Option<Duration> {
+        match session {
+            // The network's spare capacity serves the first calls of a session.
+            Some(session) if self.sessions.try_take(session, now) || self.networks.try_take(network, now) => {
+                Some(Duration::ZERO)
+            }
+            Some(session) => self.sessions.reserve(session, now),
+            None => self.networks.reserve(network, now),
+        }
+    }
+}
+
+/// A leaky-bucket rate limiter with one bucket for each caller.
+pub(super) struct RateLimit<Caller> {
+    interval: Duration,
+    /// How much of [`BURST`] counts as used at a caller's first call.
+    initial_debt: Duration,
+    /// The time at which each caller's bucket has drained.
+    used_until: Mutex<HashMap<Caller, Instant>>,
+}
+
+impl<Caller: Eq + Hash> RateLimit<Caller> {
+    pub(super) fn new(per_second: u32) -> Self {
+        let interval = Duration::from_secs(1) / per_second.max(1);
+        Self { interval, initial_debt: Duration::ZERO, used_until: Mutex::default() }
     }
 
     /// Charges a call, and returns how long it must wait for its turn. Returns None, without charging the call, if that
     /// is longer than [`DELAY_MAX`].
     ///
     /// Calls wait because a browser requests all images of a page at once, and retries none.
-    pub(super) fn reserve(&self, address: IpAddr, now: Instant) -> Option<Duration> {
-        Some(self.update(address, now, |delay| delay <= DELAY_MAX)).filter(|delay| *delay <= DELAY_MAX)
+    fn reserve(&self, caller: Caller, now: Instant) -> Option<Duration> {
+        Some(self.update(caller, now, |delay| delay <= DELAY_MAX)).filter(|delay| *delay <= DELAY_MAX)
     }
 
-    /// Returns how long a call of `address` would have to wait to be within the limit. `counts` receives that delay,
+    /// Charges a call, and returns true, if it needn't wait.
+    fn try_take(&self, caller: Caller, now: Instant) -> bool {
+        self.update(caller, now, |delay| delay.is_zero()).is_zero()
+    }
+
+    /// Returns how long a call of `caller` would have to wait to be within the limit. `counts` receives that delay,
     /// and decides whether to charge the call.
-    fn update(&self, address: IpAddr, now: Instant, counts: impl FnOnce(Duration) -> bool) -> Duration {
+    fn update(&self, caller: Caller, now: Instant, counts: impl FnOnce(Duration) -> bool) -> Duration {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
-        if used_until.len() >= ADDRESSES_MAX {
+        if used_until.len() >= CALLERS_MAX {
             used_until.retain(|_, until| *until > now);
-            if used_until.len() >= ADDRESSES_MAX {
+            if used_until.len() >= CALLERS_MAX {
                 used_until.clear();
             }
         }
-        let until = used_until.entry(network_of(address)).or_insert(now);
+        let until = used_until.entry(caller).or_insert(now + self.initial_debt);
         let next = (*until).max(now) + self.interval;
         let delay = next.saturating_duration_since(now + BURST);
         if counts(delay) {
@@ -61,8 +98,8 @@ impl RateLimit {
 
 /// One caller's rate limit for webhooks with wrong or missing signatures.
 pub struct WrongSignatures<'a> {
-    pub(super) limit: &'a RateLimit,
-    /// The caller's address. Without one there is no limit.
+    pub(super) limit: &'a RateLimit<IpAddr>,
+    /// The caller's [network](network_of). Without one there is no limit.
     pub(super) address: Option<IpAddr>,
 }
 
@@ -147,10 +184,8 @@ mod tests {
     #[test]
     fn each_address_has_its_own_rate() {
         let (limit, start) = (RateLimit::new(10), Instant::now());
-        let at = |address: &str, ms| {
-            let now = start + Duration::from_millis(ms);
-            limit.update(address.parse().unwrap(), now, |delay| delay.is_zero()).is_zero()
-        };
+        let at =
+            |address: &str, ms| limit.try_take(network_of(address.parse().unwrap()), start + Duration::from_millis(ms));
         let admitted = |address, ms| (0..100).filter(|_| at(address, ms)).count();
         assert_eq!(admitted("192.0.2.1", 0), 20);
         assert_eq!(admitted("192.0.2.2", 0), 20);
@@ -170,13 +205,37 @@ mod tests {
         assert_eq!(reserve_all(start + Duration::from_secs(1)).len(), 50, "rejected calls aren't charged");
     }
 
+    const OFFICE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+
+    #[test]
+    fn sessions_behind_one_address_have_their_own_rates() {
+        let (limits, start) = (AnonymousLimits::new(50), Instant::now());
+        let reserve = |session: Option<u8>, ms| {
+            limits.reserve(OFFICE, session.map(|number| SessionId([number; 16])), start + Duration::from_millis(ms))
+        };
+        for ms in (0..10_000).step_by(20) {
+            assert!((0..80).all(|number| reserve(Some(number), ms) == Some(Duration::ZERO)), "after {ms} ms");
+        }
+        let immediate = |session| (0..1_000).filter(|_| reserve(session, 10_000) == Some(Duration::ZERO)).count();
+        assert_eq!(immediate(None), 100, "the sessions have left the address its burst");
+        assert_eq!(immediate(Some(0)), 1, "the address has no spare capacity any more");
+        assert_eq!([0, 1].map(|number| reserve(Some(number), 10_000)), [None, Some(Duration::ZERO)]);
+    }
+
+    #[test]
+    fn new_sessions_bring_no_burst() {
+        let (limits, now) = (AnonymousLimits::new(50), Instant::now());
+        let calls = (0..1_000).map(|call| limits.reserve(OFFICE, Some(SessionId([(call / 10) as u8; 16])), now));
+        assert_eq!(calls.filter(|delay| *delay == Some(Duration::ZERO)).count(), 100);
+    }
+
     #[test]
     fn many_addresses_take_bounded_memory() {
         let (limit, now) = (RateLimit::new(1), Instant::now());
-        for address in 0..2 * ADDRESSES_MAX as u32 {
+        for address in 0..2 * CALLERS_MAX as u32 {
             assert_eq!(limit.reserve(IpAddr::from(address.to_be_bytes()), now), Some(Duration::ZERO));
         }
-        assert!(limit.used_until.lock().unwrap().len() <= ADDRESSES_MAX);
+        assert!(limit.used_until.lock().unwrap().len() <= CALLERS_MAX);
     }
 
     #[test]
