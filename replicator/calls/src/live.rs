@@ -17,7 +17,8 @@ use super::{errors, faults::Audience, query::query_response, session_if_any, sub
 /// Maximum number of queries in one stream.
 pub const QUERIES_MAX: usize = 1_000;
 /// Interval of heartbeats on an idle stream. A client that receives nothing for longer fails over to another node.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// The Rust client pings a connection that has been silent for 3 s, so this is a little shorter.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(2_750);
 
 /// A query, and the tag of the result that the client already has.
 pub(super) type TaggedQuery = (QueryRequest, Option<ResultTag>);

@@ -158,7 +158,7 @@ fn groups(
     memory: &CallMemory,
     queries: Vec<pb::NumberedQuery>,
 ) -> (Vec<(ReadConsistency, Group)>, Vec<pb::QueryResult>) {
-    let applied = node.requests.applied_index().get();
+    let applied = node.requests.applied_index();
     let (mut acknowledged, mut at_once) = (Vec::new(), Vec::new());
     let (mut groups, mut failed) = (Vec::new(), Vec::new());
     for pb::NumberedQuery { number, query } in queries {

@@ -1,10 +1,12 @@
 //! Implements the gRPC method `Subscribe`, which streams the module's events after a cursor, without gaps. Progress
-//! messages advance the cursor between events.
+//! messages are its heartbeat, and advance the cursor between events.
 
 mod delivery;
 
 use std::{
     collections::HashMap,
+    mem,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -26,13 +28,9 @@ use super::{
     session_if_any,
 };
 
-/// Interval of progress messages while the applied index advances.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may lack a primary before it ends its subscriptions and live queries, so that clients fail over. The
 /// estimated duration of an election is added if a quorum is reachable.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
-/// How often to check that a subscriber's session still exists.
-const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Target payload size of an event batch. The batch ends with the event that reaches this size.
 const BATCH_BYTES: usize = 32 << 10;
 /// Memory accounted for an event in a batch, on top of its payload.
@@ -129,43 +127,44 @@ impl SubscriptionStream {
     async fn run(self, mut begun: Subscription) -> Option<()> {
         let mut seen = begun.from;
         self.send_progress(seen).await?;
-        let mut applied = self.node.requests.applied_index();
-        let cut_off = cut_off(&self.node);
-        tokio::pin!(cut_off);
-        // Events don't reset this timer: ephemeral events don't advance the cursor, so they must not suppress progress
-        // messages.
-        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
-        progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut cut_off = pin!(cut_off(&self.node));
+        // An idle subscriber wakes only for this timer. Events don't reset it, because ephemeral events don't advance the
+        // cursor.
         let mut heartbeats = tokio::time::interval_at((Instant::now() + HEARTBEAT_INTERVAL).into(), HEARTBEAT_INTERVAL);
-        let mut session_checks =
-            tokio::time::interval_at((Instant::now() + SESSION_CHECK_INTERVAL).into(), SESSION_CHECK_INTERVAL);
-        session_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut expired = false;
+        heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut is_expired, mut is_heartbeat_due) = (self.has_session_ended().await?, false);
         loop {
             // Read the applied index before draining the queue. After the drain, every event up to `reached` has then
             // been delivered, so it is safe to report as progress.
-            let reached = applied.get();
+            let reached = self.node.requests.applied_index();
             loop {
                 match begun.take(BATCH_BYTES) {
                     Some(events) if events.is_empty() => break,
                     Some(events) => self.deliver(events, &mut seen).await?,
                     None => {
-                        // The node ended the subscription, because the subscriber was too slow or the backlog didn't
-                        // fit in the queue. Resubscribe to get the rest from the retained events, unless the cursor has
-                        // expired.
+                        // The node ended the subscription, because the subscriber was too slow, the backlog didn't fit in
+                        // the queue, or the session has ended. Resubscribe to get the rest from the retained events,
+                        // unless the cursor has expired.
                         seen = seen.max(begun.scanned);
-                        match self.node.requests.subscribe(self.names.keys().copied().collect(), Some(seen)).await {
+                        let again =
+                            self.node.requests.subscribe(self.names.keys().copied().collect(), Some(seen)).await;
+                        is_expired = self.has_session_ended().await?;
+                        match again {
                             Ok(again) => begun = again,
+                            Err(_) if is_expired => break,
                             Err(error) => return self.send_error(error).await,
                         }
                     }
                 }
             }
-            if expired {
+            if is_expired {
                 // All events that were pushed to the session before it expired have been delivered.
                 return self.send_error(RequestRefusal::SessionExpired.into()).await;
             }
-            let caught_up = PushCursor::end_of(reached);
+            if mem::take(&mut is_heartbeat_due) {
+                seen = seen.max(PushCursor::end_of(reached));
+                self.send_progress(seen).await?;
+            }
             tokio::select! {
                 () = self.events.closed() => return None,
                 () = &mut cut_off => {
@@ -173,20 +172,18 @@ impl SubscriptionStream {
                     return self.send_error(NodeError::NotReady(why.to_owned())).await;
                 }
                 () = begun.ready() => {}
-                _ = progress.tick(), if caught_up > seen => {
-                    seen = caught_up;
-                    heartbeats.reset();
-                    self.send_progress(seen).await?;
-                }
-                // Without progress, repeat the last cursor as a heartbeat.
-                _ = heartbeats.tick(), if caught_up <= seen => {
-                    self.send_progress(seen).await?;
-                }
-                () = applied.changed(), if caught_up <= seen => {}
-                _ = session_checks.tick() => if let Some(session) = self.session {
-                    expired = matches!(self.node.sessions.has_session(session).await, Ok(false));
-                },
+                _ = heartbeats.tick() => is_heartbeat_due = true,
             }
+        }
+    }
+
+    /// Whether the subscriber's session has ended. Must follow each subscription at the node, which reports only later
+    /// ends. Returns `None`, after sending the error, if the node can't tell.
+    async fn has_session_ended(&self) -> Option<bool> {
+        let Some(session) = self.session else { return Some(false) };
+        match self.node.sessions.has_session(session).await {
+            Ok(is_open) => Some(!is_open),
+            Err(error) => self.send_error(error).await.and(None),
         }
     }
 

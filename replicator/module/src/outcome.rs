@@ -21,6 +21,8 @@ pub struct AppliedEntry {
     pub logs: Vec<CallLog>,
     /// Ids of the fetches (outgoing HTTP requests) that the entry started.
     pub fetches: Vec<FetchId>,
+    /// The sessions that the entry has closed or expired.
+    pub ended_sessions: Vec<SessionId>,
 }
 
 impl AppliedEntry {
@@ -52,7 +54,7 @@ impl CallLog {
 
 impl From<Outcome> for AppliedEntry {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, pushes: Vec::new(), logs: Vec::new(), fetches: Vec::new() }
+        Self { outcome, pushes: Vec::new(), logs: Vec::new(), fetches: Vec::new(), ended_sessions: Vec::new() }
     }
 }
 

@@ -77,9 +77,9 @@ pub use self::{
     repair::{DamagedLogs, NodeLogs},
     replica::RunningReplica,
     requests::{
-        Activity, AppliedIndex, CurrentState, ExecutedRequest, FindMethod, Health, HealthMonitor, LiveQuery,
-        LiveResult, MachineLoad, MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Reads, Request,
-        Requests, ResultTag, RulesVersion, Sessions, UpgradeError,
+        Activity, CurrentState, ExecutedRequest, FindMethod, Health, HealthMonitor, LiveQuery, LiveResult, MachineLoad,
+        MethodLabels, MethodLoad, Pipeline, PipelineResult, ReadConsistency, Reads, Request, Requests, ResultTag,
+        RulesVersion, Sessions, UpgradeError,
     },
     restart::StartReport,
     status::{NodeCondition, NodeStatus},

@@ -43,8 +43,9 @@ const STREAMS_MAX: u32 = 4_096;
 const RESETS_MAX: usize = 1_024;
 /// The size of an HTTP/1 connection's buffers. It limits a request's URL and headers together.
 const HTTP1_BUFFER_BYTES: usize = 80 << 10;
-/// The interval between HTTP/2 pings.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a connection may be silent before it gets an HTTP/2 ping. TCP notices a dead computer sooner, so pings only
+/// clear away the connections of suspended processes.
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// HTTP/2 keepalive timeout. Generous, because on a slow link the ping queues behind a large response.
 const PING_MAX: Duration = Duration::from_secs(60);
 

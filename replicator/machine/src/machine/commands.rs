@@ -272,7 +272,7 @@ impl State {
         *total = others + session.stored();
         let logs = CallLog::of(lines, result.trap()).into_iter().collect();
         let outcome = Outcome::Executed { result, position, digest };
-        let mut applied = AppliedEntry { outcome, pushes, logs, fetches: Vec::new() };
+        let mut applied = AppliedEntry { pushes, logs, ..outcome.into() };
         for (ordinal, fetch) in fetches.into_iter().enumerate() {
             applied.fetches.push(self.fetches.begin(&context, ordinal, fetch));
         }
@@ -373,7 +373,9 @@ impl State {
     }
 
     fn end_session(&mut self, session: SessionId, context: Context, applied: &mut AppliedEntry) -> Result<(), Halt> {
-        if self.sessions.close(&session).is_some_and(|closed| !closed.is_shared) {
+        let Some(closed) = self.sessions.close(&session) else { return Ok(()) };
+        applied.ended_sessions.push(session);
+        if !closed.is_shared {
             self.notify_module(Context { kind: CallKind::Disconnect, client: session, ..context }, applied)?;
         }
         Ok(())

@@ -127,6 +127,7 @@ impl ApplyLoop {
             tracing::debug!(id = %entry.seed, index = position.index.0, "applied a request");
         }
         self.hub.publish(position.index, &applied.pushes);
+        self.hub.end_sessions(&applied.ended_sessions);
         self.hub.changes.record(position.index, &applied);
         // A login evicts another one if its user has too many.
         results.has_logout = matches!(applied.outcome, Outcome::LoggedOut { .. } | Outcome::LoggedIn);

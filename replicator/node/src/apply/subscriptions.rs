@@ -16,7 +16,7 @@ use std::{
 
 use replicator_environment::{ClientMemory, HeldMemory, MemoryFull};
 use replicator_machine::{Machine, Push, PushCursor, RetainedPush};
-use replicator_types::LogIndex;
+use replicator_types::{LogIndex, SessionId};
 
 pub(crate) use self::changes::{Dependency, StateChanges, TakenChanges};
 use self::queue::Queue;
@@ -129,6 +129,12 @@ impl SubscriptionHub {
                 self.by_target.remove(&push.to);
             }
         }
+    }
+
+    /// Ends the subscriptions of `sessions`, after the pushes that they have queued.
+    pub(crate) fn end_sessions(&mut self, sessions: &[SessionId]) {
+        let queues = sessions.iter().filter_map(|session| self.by_target.remove(&session.0));
+        queues.flatten().for_each(|queue| queue.end());
     }
 
     /// Delivers a query's pushes to current subscribers, best-effort. These pushes may fill only half of a queue, to

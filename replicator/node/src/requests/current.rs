@@ -71,20 +71,6 @@ impl CurrentState {
     }
 }
 
-/// Watches this replica's applied index, without exposing the possibly stale state.
-pub struct AppliedIndex(watch::Receiver<AppliedState>);
-
-impl AppliedIndex {
-    pub fn get(&mut self) -> LogIndex {
-        self.0.borrow_and_update().index().unwrap_or_default()
-    }
-
-    /// Waits until the index may differ from the last result of [`Self::get`].
-    pub async fn changed(&mut self) {
-        let _ = self.0.changed().await; // Fails only when the node ends.
-    }
-}
-
 impl Requests {
     /// Returns the state for an authorization decision. Falls back to [`Self::latest`] unless this replica is known to
     /// be caught up.
@@ -190,9 +176,10 @@ impl Requests {
         })
     }
 
+    /// Returns this replica's applied index, without exposing the possibly stale state.
     #[must_use]
-    pub fn applied_index(&self) -> AppliedIndex {
-        AppliedIndex(self.applied())
+    pub fn applied_index(&self) -> LogIndex {
+        self.applier.state.borrow().index().unwrap_or_default()
     }
 }
 

@@ -39,7 +39,7 @@ use replicator_types::{Digest, Lineage, SessionId};
 use tokio::{runtime::Handle, sync::watch};
 
 pub use self::{
-    current::{AppliedIndex, CurrentState, ReadConsistency, RulesVersion},
+    current::{CurrentState, ReadConsistency, RulesVersion},
     health::{Health, HealthMonitor},
     live::{LiveQuery, LiveResult, ResultTag},
     methods::{Activity, FindMethod, MachineLoad, MethodLabels, MethodLoad},

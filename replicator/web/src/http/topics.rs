@@ -88,7 +88,7 @@ pub(super) async fn follow(
     };
     // Topics without a cursor start at the applied index, even if the stream starts earlier for other topics. The
     // client has read nothing from the stream yet, so it can't miss an event that it relies on.
-    let now = PushCursor::end_of(node.requests.applied_index().get());
+    let now = PushCursor::end_of(node.requests.applied_index());
     followed.0.values_mut().for_each(|after| *after = after.or(Some(now)));
     permission.retain(|topic| followed.0.contains_key(topic));
 

@@ -134,7 +134,7 @@ impl Subscriber {
     }
 
     fn applied_index(&self) -> LogIndex {
-        self.node.requests.applied_index().get()
+        self.node.requests.applied_index()
     }
 
     fn status(&self, error: NodeError) -> Status {

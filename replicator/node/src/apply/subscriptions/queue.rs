@@ -148,8 +148,8 @@ impl Subscription {
     }
 
     /// Dequeues events until their payloads total at least `bytes_max`, or the queue is empty. Returns `None` once the
-    /// subscription has ended and is drained: for example, the subscriber fell behind, or the retained pushes didn't
-    /// fit.
+    /// subscription has ended and is drained: for example, the subscriber fell behind, the retained pushes didn't
+    /// fit, or its session has ended.
     pub fn take(&mut self, bytes_max: usize) -> Option<Vec<Arc<SubscriptionEvent>>> {
         let mut backlog = self.queue.lock();
         if backlog.events.is_empty() {

@@ -39,6 +39,18 @@ fn count(subscription: &mut Subscription) -> Option<usize> {
 }
 
 #[test]
+fn end_of_a_session_ends_only_its_subscriptions_after_their_events() {
+    let mut hub = SubscriptionHub::default();
+    let mut other = listen(&mut hub);
+    let mut own = hub.subscribe(HashSet::from([TOPIC, [8; 16]]), None, &Machine::new(Arc::new(NoModules))).unwrap();
+    hub.publish(LogIndex(1), &[push(1)]);
+    hub.end_sessions(&[SessionId([8; 16])]);
+    hub.publish(LogIndex(2), &[push(1)]);
+    assert_eq!([count(&mut own), count(&mut own)], [Some(1), None]);
+    assert_eq!([count(&mut other), count(&mut other)], [Some(2), Some(0)]);
+}
+
+#[test]
 fn slow_subscriber_is_disconnected_at_the_backlog_limit() {
     let mut hub = SubscriptionHub::default();
     let mut slow = listen(&mut hub);
