@@ -189,13 +189,13 @@ impl Chat {
         }
         let unread = self.unread(own, list.conversation);
         let ids = thread.range(list.after_id, list.before_id.checked_sub(1).unwrap_or(u64::MAX));
-        let search = Search::new(&list.search);
+        let mut search = Search::new(&list.search);
         let found = if list.after_id == 0 {
-            let mut found = self.search(own, unread, ids.rev(), &search, limit);
+            let mut found = self.search(own, unread, ids.rev(), &mut search, limit);
             found.messages.reverse();
             found
         } else {
-            self.search(own, unread, ids, &search, limit)
+            self.search(own, unread, ids, &mut search, limit)
         };
         reply(output, chat_response::Result::Messages(Messages { unread: unread.count().into(), ..found }));
         Ok(())
@@ -208,7 +208,7 @@ impl Chat {
         own: &Account,
         unread: Unread<'_>,
         ids: impl Iterator<Item = u64>,
-        search: &Search,
+        search: &mut Search,
         limit: usize,
     ) -> Messages {
         let (mut found, mut bytes, mut searched) = (Messages::default(), 0, 0);
