@@ -9,8 +9,8 @@ use chat_module::Chat;
 use hkdf::Hkdf;
 use p256::{PublicKey, SecretKey};
 use replicator_proto::chat::v1::{
-    AccountDetails, AddDevice, ChatErrorCode as Code, GetAccount, Mute, ReadUpTo, SetWebPush, chat_query,
-    chat_request::Action, chat_response::Result as Answer,
+    AccountDetails, AddDevice, Block, ChatErrorCode as Code, EndLogin, GetAccount, Logout, Mute, ReadUpTo, SetWebPush,
+    chat_query, chat_request::Action, chat_response::Result as Answer,
 };
 use sha2::Sha256;
 use statemachine::{SessionId, testing::Fetch};
@@ -123,6 +123,35 @@ fn subscription_ends_when_the_push_service_says_so_or_never_answers() {
         }
         let endpoint = if notifications == 6 { "https://push.example/ada" } else { "" };
         assert_eq!(world.details(ada).web_push_endpoint, endpoint, "{answer}");
+    }
+}
+
+#[test]
+fn device_gets_no_notification_after_its_login_has_ended() {
+    type End<'a> = &'a dyn Fn(&mut World, SessionId);
+    let block = |is_blocked| Action::Block(Block { account: "ada".to_owned(), is_blocked });
+    let ends: [(&str, End<'_>); 4] = [
+        ("ended login", &|world, ada| {
+            let login_id = world.details(ada).logins[0].id;
+            let laptop = world.another_session("ada");
+            world.ask(laptop, Action::EndLogin(EndLogin { login_id }));
+        }),
+        ("block", &|world, _| world.operate(block(true))),
+        ("lifted block", &|world, _| [true, false].into_iter().for_each(|is_blocked| world.operate(block(is_blocked)))),
+        ("expired key", &|world, ada| {
+            world.ask(ada, Action::Logout(Logout {}));
+            world.harness.advance(31 * 24 * 3_600 * 1_000_000);
+        }),
+    ];
+    for (name, end) in ends {
+        let (mut world, [ada, bob]) = notifying();
+        world.send(bob, "ada", "before");
+        assert_eq!(world.notified().len(), 1, "{name}");
+        world.send(bob, "ada", "its notification is queued");
+        end(&mut world, ada);
+        assert_eq!(world.notified(), [], "{name}");
+        world.send(bob, "ada", "after");
+        assert_eq!(world.notified(), [], "{name}");
     }
 }
 
