@@ -7,6 +7,12 @@
 pub mod chat {
     pub mod v1 {
         include!(concat!(env!("OUT_DIR"), "/chat.v1.rs"));
+
+        impl From<chat_push::Event> for ChatPush {
+            fn from(event: chat_push::Event) -> Self {
+                Self { event: Some(event), previous_id: 0 }
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
 };
 
 use prost::encoding::message::encoded_len;
@@ -21,6 +21,7 @@ use crate::{
     message::ConversationId,
     queries::page_limit,
     refusal::Refusal,
+    requests::check_count,
 };
 
 /// A sorted list of changes.
@@ -47,7 +48,16 @@ impl Chat {
         let mut page = Changes { has_gap: given.log_index == 0 || at.sequence < complete_after, ..Changes::default() };
         at.sequence = if given.log_index == 0 { present.sequence } else { at.sequence.max(complete_after) };
 
-        let head = |source, at| Some(Reverse((self.next_stamp(own, source, at, list.unread_only)?, source)));
+        check_count(list.received.len())?;
+        let received = BTreeMap::from_iter(list.received.iter().map(|last| (last.conversation, last.message_id)));
+        let head = |source, mut at: Stamp| {
+            if let Source::Messages(id) = source
+                && let Some(last_id) = received.get(&id)
+            {
+                at.message_id = at.message_id.max(last_id.saturating_sub(1));
+            }
+            Some(Reverse((self.next_stamp(own, source, at, list.unread_only)?, source)))
+        };
         let sources = own.seats.keys().flat_map(|&id| [Source::Messages(id), Source::Conversation(id)]);
         let sources = sources.chain(own.group_ids().chain([own.identity.id]).map(Source::Journal));
         let mut heads: BinaryHeap<_> = sources.filter_map(|source| head(source, at)).collect();

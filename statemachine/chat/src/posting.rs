@@ -1,11 +1,13 @@
 //! Checks, stores and pushes new messages.
 
-use replicator_proto::chat::v1::{File, Post, Send, Sent, chat_push::Event, chat_response};
+use replicator_proto::chat::v1::{ChatPush, File, Post, Send, Sent, chat_push::Event, chat_response};
 use statemachine::{Context, Output, SessionId};
 
 use crate::{
     Chat,
+    accounts::AccountId,
     encode::{push, push_to_topic, reply},
+    ids::IdSet,
     message::StoredMessage,
     refusal::Refusal,
 };
@@ -109,24 +111,32 @@ impl Chat {
     /// Returns the number of the recipient's sessions, or 0 for a group.
     fn push_new(&self, session: SessionId, id: u64, message: &StoredMessage<'_>, output: &mut Output) -> u32 {
         let (from, to) = (message.from, message.to);
-        let Some(recipient) = self.accounts.get(to) else {
-            self.push_updated(session, id, message, output);
-            return 0;
+        let new = |event, thread: &IdSet| {
+            let previous_id = thread.range(0, id - 1).next_back().unwrap_or(0);
+            ChatPush { event: Some(event), previous_id }
         };
-        let view = || Event::Message(self.view(to, id, message, true));
-        let pushed_to = push(output, recipient.sessions.iter().copied(), view);
+        if let Some(group) = self.groups.get(&to) {
+            push_to_topic(
+                output,
+                group.topic.id,
+                new(Event::Updated(self.view(0, id, message, false)), &group.messages),
+            );
+            return 0;
+        }
+        let [sender, recipient] = [from, to].map(|id| self.accounts.get(id).expect("the message was validated"));
+        let received = || new(Event::Message(self.view(to, id, message, true)), &recipient.seats[&from].held);
+        let pushed_to = push(output, recipient.sessions.iter().copied(), received);
         if from != to {
-            self.push_to_own(session, id, message, output);
+            let sent = || new(Event::Updated(self.view(from, id, message, false)), &sender.seats[&to].held);
+            push(output, self.other_sessions(from, session), sent);
         }
         pushed_to
     }
 
-    /// Pushes a message in its current form to the sender's other sessions.
-    fn push_to_own(&self, session: SessionId, id: u64, message: &StoredMessage<'_>, output: &mut Output) {
-        let sender = self.accounts.get(message.from);
-        let others = sender.into_iter().flat_map(|account| account.sessions.iter().copied());
-        let others = others.filter(|other| *other != session);
-        push(output, others, || Event::Updated(self.view(message.from, id, message, false)));
+    /// Returns the sessions of `account`, except `session`.
+    fn other_sessions(&self, account: AccountId, session: SessionId) -> impl Iterator<Item = SessionId> {
+        let sessions = self.accounts.get(account).into_iter().flat_map(|account| account.sessions.iter().copied());
+        sessions.filter(move |other| *other != session)
     }
 
     /// Pushes a changed message: in a group to all members, and otherwise to the sender's other sessions.
@@ -135,7 +145,10 @@ impl Chat {
             Some(group) => {
                 push_to_topic(output, group.topic.id, Event::Updated(self.view(0, id, message, false)));
             }
-            None => self.push_to_own(session, id, message, output),
+            None => {
+                let updated = || Event::Updated(self.view(message.from, id, message, false));
+                push(output, self.other_sessions(message.from, session), updated);
+            }
         }
     }
 }

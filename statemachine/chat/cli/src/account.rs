@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail};
@@ -12,6 +13,7 @@ use replicator_proto::chat::v1::{
     self as chat, ChatErrorCode, ChatQuery, ChatRequest, ChatResponse, chat_query, chat_request, chat_response,
 };
 use replicator_terminal::ReplicaResponse;
+use tokio::time::Instant;
 
 use crate::{
     args::Global,
@@ -26,6 +28,9 @@ use crate::{
 
 /// The chat module's limit on the entries per page, and on the message ids or conversations per request.
 pub(crate) const PAGE: u32 = 1_000;
+/// Minimum interval of the requests that mark messages as read while they arrive. Each is a log entry, and all members of a
+/// group send them.
+pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The payload of a `ChatResponse`. [`answer`] converts the `Error` variant to an `Err`.
 pub(crate) type Reply = chat_response::Result;
@@ -91,6 +96,10 @@ pub(crate) struct Account {
     pub(crate) consistency: Consistency,
     /// Command-line options. `deadline` is how long a request is retried before its outcome counts as unknown.
     pub(crate) global: Global,
+    /// When marks were last sent.
+    pub(crate) marked_at: Option<Instant>,
+    /// When the marks that [`Account::mark_soon`] has deferred must be sent with [`Account::mark`].
+    pub(crate) marks_due: Option<Instant>,
 }
 
 impl Account {
@@ -115,8 +124,8 @@ impl Account {
     /// Wraps a new login and its session, whose lock is held.
     pub(crate) fn logged_in(global: &Global, store: Store, lock: Lock, login: Login, session: Session) -> Self {
         let (name, global) = (login.account.clone(), global.clone());
-        let consistency = Consistency::Linearizable;
-        Self { name, session, login, store, lock: Some(lock), fresh: false, consistency, global }
+        let (consistency, marked_at, marks_due) = (Consistency::Linearizable, None, None);
+        Self { name, session, login, store, lock: Some(lock), fresh: false, consistency, global, marked_at, marks_due }
     }
 
     /// Returns a copy for queries, without the lock. Its queries are retried as long as requests are.
@@ -203,13 +212,12 @@ impl Account {
         shown: Vec<(u64, u64)>,
         cursor: Option<Cursor>,
     ) -> Result<()> {
-        self.lock().await?;
-        if lineage != self.session.lineage() {
-            return Ok(()); // The cluster was restored, so the ids may belong to other messages now.
+        self.marks_due = None;
+        if !self.add_marks(lineage, shown, cursor).await? {
+            return Ok(());
         }
-        self.login.unmarked.extend(shown);
-        self.login.set_cursor(cursor.or(self.login.cursor()));
-        if !self.login.unresolved {
+        if !self.login.unresolved && !self.login.unmarked.is_empty() {
+            self.marked_at = Some(Instant::now());
             for request in mark_requests(&self.login.unmarked) {
                 self.execute_unsaved(request).await?;
             }
@@ -220,6 +228,39 @@ impl Account {
             bail!("an earlier command of this login may or may not have been done; repeat that first");
         }
         Ok(())
+    }
+
+    /// Like [`Account::mark`], but within [`MARK_INTERVAL`] of the last marks, only saves the marks with the login, and
+    /// sets `marks_due`. No command of this login shows saved messages again.
+    pub(crate) async fn mark_soon(
+        &mut self,
+        lineage: Lineage,
+        shown: Vec<(u64, u64)>,
+        cursor: Option<Cursor>,
+    ) -> Result<()> {
+        // Each save rewrites all deferred marks, so their number is limited.
+        let is_few = self.login.unmarked.len() + shown.len() < PAGE as usize;
+        let due = self.marked_at.map(|at| at + MARK_INTERVAL).filter(|due| is_few && Instant::now() < *due);
+        if due.is_none() {
+            return self.mark(lineage, shown, cursor).await;
+        }
+        if self.add_marks(lineage, shown, cursor).await? {
+            self.marks_due = due;
+            self.save(false)?;
+        }
+        Ok(())
+    }
+
+    /// Locks the login, and adds the arguments of [`Account::mark`] to it. Returns false, without adding them, if the
+    /// cluster was restored since `lineage`, as the ids may belong to other messages now.
+    async fn add_marks(&mut self, lineage: Lineage, shown: Vec<(u64, u64)>, cursor: Option<Cursor>) -> Result<bool> {
+        self.lock().await?;
+        if lineage != self.session.lineage() {
+            return Ok(false);
+        }
+        self.login.unmarked.extend(shown);
+        self.login.set_cursor(cursor.or(self.login.cursor()));
+        Ok(true)
     }
 
     /// Marks all present messages as read, shown or not. Returns how many were unread.
@@ -413,8 +454,6 @@ pub(crate) fn unexpected() -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use clap::Parser as _;
     use replicator_client::{SavedSession, Sequence, SessionId};
 

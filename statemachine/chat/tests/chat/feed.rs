@@ -1,14 +1,15 @@
 //! Tests the feed of changes, and which messages are unread.
 
 use chat_module::Chat;
+use prost::Message as _;
 use replicator_proto::chat::v1::{
-    Change, ChangeCursor, Changes, DeleteMessages, Invite, LeaveGroup, ListChanges, ListConversations, Marked, Mute,
-    ReadMany, ReadUpTo, Unsend, WhoAmI, chat_query::Action as Query, chat_request::Action,
+    Change, ChangeCursor, Changes, ChatPush, DeleteMessages, Invite, LeaveGroup, ListChanges, ListConversations,
+    Marked, Mute, ReadMany, ReadUpTo, Received, Unsend, WhoAmI, chat_query::Action as Query, chat_request::Action,
     chat_response::Result as Answer,
 };
-use statemachine::SessionId;
+use statemachine::{SessionId, testing::Outcome};
 
-use crate::world::{World, edit, post, react, sent};
+use crate::world::{World, edit, post, react, send, sent};
 
 fn page(world: &mut World, session: SessionId, list: ListChanges) -> Changes {
     match world.query(session, Query::ListChanges(list)) {
@@ -29,7 +30,7 @@ fn described(world: &mut World, session: SessionId, mut list: ListChanges) -> Ve
     };
     let mut all = Vec::new();
     loop {
-        let changes = page(world, session, list);
+        let changes = page(world, session, list.clone());
         all.extend(changes.changes.iter().map(describe));
         list.after = changes.next;
         if !changes.more {
@@ -40,7 +41,11 @@ fn described(world: &mut World, session: SessionId, mut list: ListChanges) -> Ve
 }
 
 fn unread(world: &mut World, session: SessionId) -> Vec<String> {
-    described(world, session, ListChanges { after: Some(ChangeCursor::default()), page_size: 2, unread_only: true })
+    described(
+        world,
+        session,
+        ListChanges { after: Some(ChangeCursor::default()), page_size: 2, unread_only: true, received: vec![] },
+    )
 }
 
 #[test]
@@ -60,8 +65,8 @@ fn changes_of_all_conversations_are_listed_in_order_with_any_page_size() {
     let expected =
         ["New ann hi", "Edited ann older", "Reacted eve hi!", "Deleted ann", "New bob own", "New eve left the group"];
     for page_size in [1, 2, 1_000] {
-        let list = ListChanges { after, page_size, unread_only: false };
-        assert_eq!(described(&mut world, bob, list), [&expected[..], &["Conversation"]].concat());
+        let list = ListChanges { after, page_size, ..ListChanges::default() };
+        assert_eq!(described(&mut world, bob, list.clone()), [&expected[..], &["Conversation"]].concat());
     }
     let all = page(&mut world, bob, ListChanges { after, ..ListChanges::default() });
     let mut listed = world.conversations(bob);
@@ -72,6 +77,43 @@ fn changes_of_all_conversations_are_listed_in_order_with_any_page_size() {
 }
 
 #[test]
+fn event_of_a_new_message_names_the_previous_message_that_its_reader_has() {
+    let (mut world, [ann, bob, eve]) = World::of(["ann", "bob", "eve"]);
+    let (phone, group) = (world.another_session("ann"), world.group(ann, &["bob"]));
+    let notice = world.history(bob, group.id)[0].id;
+    let previous_ids = |outcome: &Outcome| {
+        let previous_id = |payload| ChatPush::decode(payload).unwrap().previous_id;
+        let to_group =
+            outcome.pushes.iter().filter(|push| push.is_to_topic(&group.topic)).map(|push| &push.payload[..]);
+        Vec::from_iter(to_group.chain(outcome.pushed_to(bob)).chain(outcome.pushed_to(phone)).map(previous_id))
+    };
+    let first = world.outcome(ann, send("bob", "one"));
+    assert_eq!(previous_ids(&first), [0, 0]);
+    let second = world.send(ann, "bob", "two");
+    world.send(eve, "bob", "in another conversation");
+    world.ask(bob, Action::DeleteMessages(DeleteMessages { message_ids: vec![second] }));
+    assert_eq!(previous_ids(&world.outcome(ann, send("bob", "three"))), [sent(&first).0, second]);
+    let posted = world.outcome(ann, post(group.id, "four", 0));
+    assert_eq!(previous_ids(&posted), [notice]);
+    assert_eq!(previous_ids(&world.outcome(ann, edit("", sent(&posted).0, "edited"))), [0]);
+}
+
+#[test]
+fn only_the_last_of_the_received_messages_is_listed_again() {
+    let (mut world, [ann, bob, eve]) = World::of(["ann", "bob", "eve"]);
+    let after = present(&mut world, bob);
+    world.send(eve, "bob", "missed");
+    let [first, message_id, _] = ["one", "two", "three"].map(|text| world.send(ann, "bob", text));
+    world.ask(ann, edit("", first, "edited"));
+    let received = vec![Received { conversation: world.conversations(bob)[0].id, message_id }];
+    let list = ListChanges { after, page_size: 1, unread_only: false, received };
+    assert_eq!(
+        described(&mut world, bob, list),
+        ["New eve missed", "New ann two", "New ann three", "Edited ann edited"]
+    );
+}
+
+#[test]
 fn member_gets_no_changes_from_outside_its_membership() {
     let (mut world, [ann, bob]) = World::of(["ann", "bob"]);
     let conversation = world.group(ann, &[]).id;
@@ -79,9 +121,9 @@ fn member_gets_no_changes_from_outside_its_membership() {
     let (before, _) = sent(&world.outcome(ann, post(conversation, "before", 0)));
     world.ask(ann, edit("", before, "edited before"));
     world.ask(ann, Action::Invite(Invite { conversation, accounts: vec!["bob".to_owned()] }));
-    assert_eq!(described(&mut world, bob, list), ["Conversation", "New ann added bob"]);
+    assert_eq!(described(&mut world, bob, list.clone()), ["Conversation", "New ann added bob"]);
     let mut world: World<Chat> = world.swap();
-    assert_eq!(described(&mut world, bob, list), ["New ann added bob"]);
+    assert_eq!(described(&mut world, bob, list.clone()), ["New ann added bob"]);
     world.ask(bob, Action::LeaveGroup(LeaveGroup { conversation }));
     world.ask(ann, edit("", before, "edited afterwards"));
     assert_eq!(described(&mut world, bob, list), ["Left bob"]);
@@ -113,10 +155,10 @@ fn swap_is_reported_as_a_gap_and_loses_no_message() {
     world.ask(ann, edit("", old, "older"));
     world.send(ann, "bob", "before");
     let mut world: World<Chat> = world.swap();
-    assert!(page(&mut world, bob, list).has_gap, "before the first entry after the swap");
+    assert!(page(&mut world, bob, list.clone()).has_gap, "before the first entry after the swap");
     world.ask(ann, edit("", old, "oldest"));
-    let changes = page(&mut world, bob, list);
-    assert!(changes.has_gap && !page(&mut world, bob, ListChanges { after: changes.next, ..list }).has_gap);
+    let changes = page(&mut world, bob, list.clone());
+    assert!(changes.has_gap && !page(&mut world, bob, ListChanges { after: changes.next, ..list.clone() }).has_gap);
     assert_eq!(described(&mut world, bob, list), ["New ann before", "Edited ann oldest"]);
 }
 

@@ -57,7 +57,7 @@ fn message_is_shown_with_the_other_content_that_it_has() {
         reactions: vec![Reaction { from: "bob".into(), reaction: "ok".into() }],
         ..Message::default()
     };
-    let push = ChatPush { event: Some(Event::Updated(message)) }.encode_to_vec();
+    let push = ChatPush::from(Event::Updated(message)).encode_to_vec();
     let quote = json!({ "message_id": 1, "from": "", "text": "" });
     let reactions = json!([{ "from": "bob", "reaction": "ok" }]);
     let expected =

@@ -1,21 +1,23 @@
 //! `chat listen`: shows the unread messages, and then each change as it happens.
 //!
-//! Each message is printed, and then marked as read. If the process is killed in between, the next `listen` prints the
-//! message again. The login is locked only while marking, so that other commands for the account can run meanwhile.
+//! Each message is printed, and then its read mark is saved with the login. If the process is killed in between, the next
+//! `listen` prints the message again. The marks are sent in batches, and at the end. The login is locked only while
+//! marking, so that other commands for the account can run meanwhile.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use replicator_client::Lineage;
+use replicator_client::{Cursor, Lineage};
 use replicator_proto::chat::v1::{self as chat, ChangeKind, chat_push::Event};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     account::Account,
     args::Global,
     conversation::Conversation,
     failure::{message, usage},
-    feed::{Backlog, Feed, Update, unread_after},
+    feed::{Feed, Reader, Request, Update, unread_after},
+    interrupt::Interrupt,
     output::{self, note, print, visible},
 };
 
@@ -29,69 +31,129 @@ pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Du
     let mut account = Account::open(global).await?;
     account.unlock();
     let _alive = account.session.keep_alive_in_background();
-    let mut feed = Feed::start(&account, None, unread_after(0, account.login.cursor()), Backlog::Deliver);
-    let (name, stop) = (visible(&account.name), Instant::now() + limit.unwrap_or(NO_TIMEOUT));
-    let (lineage, mut shown, mut has_begun) = (account.session.lineage(), 0, false);
-    while count != Some(shown)
-        && Instant::now() < stop
-        && let Ok(Some(update)) = timeout_at(stop, feed.updates.recv()).await
-    {
-        match update {
-            Update::Changes { page, .. } => {
-                if !std::mem::replace(&mut has_begun, true) {
-                    note(global.output, &format!("listening as {name}; Ctrl-C ends"));
-                }
-                shown += show(&mut account, lineage, &page, count.map(|count| count - shown)).await?;
-            }
-            Update::Notice(Event::AccountDeleted(_)) => {
-                // The command that deleted the account may have deleted the login too, so the login is locked without
-                // loading it.
-                let _lock = account.store.lock(&account.name).await?;
-                account.store.forget(&account.name)?;
-                note(global.output, &format!("the account {name} was deleted"));
-                break;
-            }
-            Update::Lost(why) => note(global.output, &format!("no server can be reached ({why}); trying again")),
-            Update::Ended(error) => return Err(error),
-            Update::Notice(_) | Update::Messages(..) => {}
-        }
+    let feed = Feed::start(&account, None, unread_after(0, account.login.cursor()), Reader::Lines);
+    let mut interrupt = Interrupt::catch()?;
+    let mut listener = Listener { lineage: account.session.lineage(), account, feed, count, shown: 0 };
+    let followed = listener.follow(Instant::now() + limit.unwrap_or(NO_TIMEOUT), &mut interrupt).await;
+    if listener.account.marks_due.is_some() {
+        listener.mark(Vec::new(), None, Urgency::Now).await;
     }
+    interrupt.obey();
+    followed?;
     match count {
-        Some(count) if shown < count => bail!("{shown} of {count} messages came in time"),
+        Some(count) if listener.shown < count => bail!("{} of {count} messages came in time", listener.shown),
         _ => Ok(()),
     }
 }
 
-/// Prints the changes of `page`, up to `limit` new messages. Marks these as read, and returns their number.
-async fn show(account: &mut Account, lineage: Lineage, page: &chat::Changes, limit: Option<u64>) -> Result<u64> {
-    let format = account.global.output;
-    if page.has_gap && account.login.cursor().is_some() {
-        note(format, "some edits, reactions and deletions may be missing; no message is");
-    }
-    let (mut shown, mut cursor) = (Vec::new(), page.next);
-    for change in &page.changes {
-        let conversation = Conversation::among(&page.conversations, change.conversation, &change.account);
-        let Some((event, mut json, text)) = output::change(change, &conversation, &account.name) else { continue };
-        if change.kind() == ChangeKind::New {
-            shown.push((change.conversation, change.message_id));
-        } else {
-            json["event"] = event.into(); // Scripts can recognize a new message by the lack of this field.
-        }
-        print(&account.global, json, || text)?;
-        if limit == Some(shown.len() as u64) {
-            cursor = change.cursor;
-            break;
-        }
-    }
-    let (count, cursor) = (shown.len() as u64, cursor.and_then(|cursor| account.cursor(cursor)));
-    if !page.changes.is_empty() || page.has_gap || !account.login.unmarked.is_empty() {
-        match account.mark(lineage, shown, cursor).await {
-            Err(error) if count > 0 => {
-                note(format, &format!("a message shown isn't marked read yet: {}", message(&error)))
+struct Listener {
+    account: Account,
+    /// The lineage to which the feed's ids belong.
+    lineage: Lineage,
+    feed: Feed,
+    /// The number of new messages after which `listen` ends.
+    count: Option<u64>,
+    /// The number of new messages that were printed.
+    shown: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    Now,
+    Soon,
+}
+
+impl Listener {
+    /// Shows the feed's updates until `count` is reached, `stop` has come, or the account is deleted.
+    async fn follow(&mut self, stop: Instant, interrupt: &mut Interrupt) -> Result<()> {
+        let (name, format, mut has_begun) = (visible(&self.account.name), self.account.global.output, false);
+        while self.count != Some(self.shown) && Instant::now() < stop {
+            let marks_due = self.account.marks_due;
+            let update = tokio::select! {
+                biased;
+                () = interrupt.wait() => break,
+                () = sleep_until(marks_due.unwrap_or(stop)), if marks_due.is_some() => {
+                    self.mark(Vec::new(), None, Urgency::Now).await;
+                    continue;
+                }
+                update = self.feed.updates.recv() => update,
+                () = sleep_until(stop) => break,
+            };
+            match update {
+                Some(Update::Changes { page, .. }) => {
+                    if !std::mem::replace(&mut has_begun, true) {
+                        note(format, &format!("listening as {name}; Ctrl-C ends"));
+                    }
+                    self.show(&page).await?;
+                }
+                Some(Update::Notice(Event::AccountDeleted(_))) => {
+                    // The command that deleted the account may have deleted the login too, so the login is locked without
+                    // loading it.
+                    let _lock = self.account.store.lock(&self.account.name).await?;
+                    self.account.store.forget(&self.account.name)?;
+                    self.account.marks_due = None;
+                    note(format, &format!("the account {name} was deleted"));
+                    break;
+                }
+                Some(Update::Lost(why)) => note(format, &format!("no server can be reached ({why}); trying again")),
+                Some(Update::Ended(error)) => return Err(error),
+                Some(Update::Notice(_) | Update::Messages(..)) => {}
+                None => break,
             }
-            _ => {} // If the login has ended, the feed says so.
+        }
+        Ok(())
+    }
+
+    /// Prints the changes of `page`, as far as `count` allows, and marks the new messages as read.
+    async fn show(&mut self, page: &chat::Changes) -> Result<()> {
+        let account = &self.account;
+        if page.has_gap && account.login.cursor().is_some() {
+            note(account.global.output, "some edits, reactions and deletions may be missing; no message is");
+        }
+        let (mut shown, mut cursor) = (Vec::new(), page.next);
+        for change in &page.changes {
+            let conversation = Conversation::among(&page.conversations, change.conversation, &change.account);
+            let Some((event, mut json, text)) = output::change(change, &conversation, &account.name) else { continue };
+            if change.kind() == ChangeKind::New {
+                shown.push((change.conversation, change.message_id));
+                self.shown += 1;
+            } else {
+                json["event"] = event.into(); // Scripts can recognize a new message by the lack of this field.
+            }
+            print(&account.global, json, || text)?;
+            if self.count == Some(self.shown) {
+                cursor = change.cursor;
+                break;
+            }
+        }
+        if !page.changes.is_empty() || page.has_gap || !account.login.unmarked.is_empty() {
+            let cursor = cursor.and_then(|cursor| account.cursor(cursor));
+            self.mark(shown, cursor, Urgency::Soon).await;
+        }
+        Ok(())
+    }
+
+    /// Marks the messages `shown` as read, and saves the feed's `cursor`. Tells the user of a failure.
+    async fn mark(&mut self, shown: Vec<(u64, u64)>, cursor: Option<Cursor>, urgency: Urgency) {
+        let account = &mut self.account;
+        let has_news = !shown.is_empty() || urgency == Urgency::Now;
+        account.marks_due = None;
+        let marked = async {
+            account.lock().await?;
+            let first = account.session.next_sequence();
+            match urgency {
+                Urgency::Now => account.mark(self.lineage, shown, cursor).await?,
+                Urgency::Soon => account.mark_soon(self.lineage, shown, cursor).await?,
+            }
+            anyhow::Ok(first..account.session.next_sequence())
+        };
+        match marked.await {
+            Ok(used) => self.feed.request(Request::Marked(used)),
+            Err(error) if has_news => {
+                note(account.global.output, &format!("a message shown isn't marked read yet: {}", message(&error)));
+            }
+            Err(_) => {} // If the login has ended, the feed says so.
         }
         account.unlock();
     }
-    Ok(count)
 }

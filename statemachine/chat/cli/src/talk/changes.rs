@@ -8,7 +8,11 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{Talk, rooms::Rooms, unread::Unread};
-use crate::{conversation::Conversation, feed::Request, output};
+use crate::{
+    conversation::Conversation,
+    feed::{Request, has_delivered},
+    output,
+};
 
 /// Maximum number of recent conversations for which the terminal creates a room (a per-conversation view) in advance.
 const ROOMS_MAX: usize = 50;
@@ -196,10 +200,10 @@ impl Talk {
 
     /// Shows and marks up to `limit` of `oldest`, the oldest unread messages, for `/read`.
     pub(super) fn show_unread(&mut self, oldest: Vec<Message>, limit: usize) -> Result<()> {
-        // The feed is about to show the messages after its cursor.
-        let last_id = self.next.after.filter(|_| self.began).map_or(u64::MAX, |after| after.message_id);
+        // The feed is about to show the messages that it hasn't delivered.
+        let is_earlier = |message: &Message| !self.began || has_delivered(&self.next, message.conversation, message.id);
         let mut is_new = |message: &Message| self.unread.entry(message.conversation).or_default().mark(message.id);
-        let messages: Vec<_> = oldest.into_iter().filter(|one| one.id <= last_id && is_new(one)).take(limit).collect();
+        let messages: Vec<_> = oldest.into_iter().filter(|one| is_earlier(one) && is_new(one)).take(limit).collect();
         let listed: Vec<_> = self.conversations.values().cloned().collect();
         for message in &messages {
             self.remember(message, &Conversation::among(&listed, message.conversation, &message.from));

@@ -115,7 +115,7 @@ impl Talk {
                     self.forget_everything();
                     self.next = first_page(&mut self.view);
                 }
-                self.live = Connection::start(&reader, None, self.next, &self.view);
+                self.live = Connection::start(&reader, None, self.next.clone(), &self.view);
                 self.view.note("login", json!({ "state": "renewed" }), "your login had ended; logged in again")?;
                 if is_restored {
                     let text = "the chat was restored from a backup, so later messages are gone; /to NAME goes on";

@@ -60,7 +60,7 @@ use crate::{
     args::Global,
     conversation::Conversation,
     failure::{not_logged_in, usage},
-    feed::{Backlog, Feed, unread_after},
+    feed::{Feed, Reader, unread_after},
     inbox,
     keys::Keys,
     output::{BOLD, visible},
@@ -94,7 +94,9 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     // The last messages of the mailbox must not push unread messages off the screen.
     let spare_rows = if view.is_terminal() { u64::from(next.page_size).saturating_sub(unread) } else { u64::MAX };
     let last = (spare_rows > 0).then(|| inbox::last_received(spare_rows.min(commands::HISTORY.into()) as u32));
-    let live = Connection::start(&account, last, next, &view);
+    let live = Connection::start(&account, last, next.clone(), &view);
+    // A process that was killed may have left marks.
+    let marks_due = (!account.login.unmarked.is_empty() && !account.login.unresolved).then(Instant::now);
     let (jobs, mut done) = Worker::start(account, global);
     let mut talk = Talk {
         live,
@@ -110,6 +112,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         unread: BTreeMap::new(),
         unmarked: Vec::new(),
         marking: false,
+        marks_due,
         renewing: false,
         logged_out: false,
         in_flight: VecDeque::new(),
@@ -176,7 +179,7 @@ impl Connection {
         let (session, (sender, polled), mut polling) = (account.session.clone(), mpsc::channel(1), JoinSet::new());
         polling.spawn(node::poll(session.clone(), sender));
         let (notices, alive) = (Notices::start(session.clone()), session.keep_alive_in_background());
-        let feed = Feed::start(account, first, list, if view.is_terminal() { Backlog::Skip } else { Backlog::Deliver });
+        let feed = Feed::start(account, first, list, if view.is_terminal() { Reader::Terminal } else { Reader::Lines });
         Self { session, notices, feed, polled, _polling: polling, _alive: alive }
     }
 }
@@ -201,6 +204,8 @@ struct Talk {
     /// Messages that were shown and aren't marked as read yet: `(conversation, message id)`.
     unmarked: Vec<(u64, u64)>,
     marking: bool,
+    /// When the marks that the worker has deferred must be sent.
+    marks_due: Option<Instant>,
     renewing: bool,
     /// Whether the login has ended and couldn't be renewed automatically, so that the user must type `/login`.
     logged_out: bool,
@@ -332,10 +337,11 @@ impl Talk {
 
     /// Queues a job that marks displayed messages as read, unless one is pending.
     fn mark(&mut self) {
-        if !(self.marking || self.renewing || self.logged_out || self.unmarked.is_empty()) {
+        let is_due = self.marks_due.is_some_and(|due| self.ending || due <= Instant::now());
+        if !(self.marking || self.renewing || self.logged_out) && (is_due || !self.unmarked.is_empty()) {
             self.marking = true;
             let shown = std::mem::take(&mut self.unmarked);
-            self.queue_job(Job::Mark(shown));
+            self.queue_job(Job::Mark { shown, is_urgent: is_due || self.ending });
         }
     }
 

@@ -19,12 +19,13 @@ use crate::{
 
 impl Talk {
     pub(super) fn handle_result(&mut self, done: JobResult) -> Result<()> {
+        self.marks_due = done.marks_due;
         if let Some(executed) = &done.executed {
             self.note_node(&executed.node_id)?;
             self.live.feed.request(Request::Changes);
         }
         match done.job {
-            Job::Mark(..) => {
+            Job::Mark { .. } => {
                 self.marking = false;
                 match done.result {
                     Err(error) if needs_login(&error) => self.handle_lost_login(error),

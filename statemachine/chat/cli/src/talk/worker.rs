@@ -12,7 +12,7 @@ use std::{
 use anyhow::Result;
 use replicator_client::{Error, Executed, Lineage, SessionId};
 use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat_request::Action};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
     account::{self, Account, Reply, unexpected},
@@ -59,8 +59,8 @@ pub(super) enum Job {
     /// Saves a message's attachment. `path` is the file or directory that the user gave. In the [`JobResult`], it is
     /// the path of the saved file.
     Save { message_id: u64, path: Option<PathBuf> },
-    /// Marks messages as read, see [`Account::mark`].
-    Mark(Vec<(u64, u64)>),
+    /// Marks messages as read, with [`Account::mark`] if `is_urgent`, and otherwise with [`Account::mark_soon`].
+    Mark { shown: Vec<(u64, u64)>, is_urgent: bool },
     /// Marks all messages as read.
     MarkAll,
     /// Fetches the oldest unread messages for `/read`: `limit` to be shown, and `marked` more, as that many may have
@@ -110,6 +110,8 @@ pub(super) struct JobResult {
     pub(super) maybe_sent: bool,
     /// A [reader](Account::reader) of the new session, if the job has replaced the old one.
     pub(super) renewed: Option<Account>,
+    /// The [`Account::marks_due`] after the job.
+    pub(super) marks_due: Option<Instant>,
 }
 
 pub(super) struct Worker {
@@ -142,9 +144,16 @@ impl Worker {
     }
 
     async fn run_job(&mut self, job: Job) -> JobResult {
-        let mut done =
-            JobResult { job: job.clone(), result: Err(unexpected()), executed: None, maybe_sent: false, renewed: None };
+        let mut done = JobResult {
+            job: job.clone(),
+            result: Err(unexpected()),
+            executed: None,
+            maybe_sent: false,
+            renewed: None,
+            marks_due: None,
+        };
         let is_about_login = matches!(job, Job::Renew { .. } | Job::Forget);
+        let is_mark = matches!(job, Job::Mark { .. });
         done.result = match self.account.lock().await {
             Err(error) if !(needs_login(&error) && is_about_login) => Err(error),
             // Another command has logged in after a restore.
@@ -158,10 +167,14 @@ impl Worker {
             self.lineage = renewed.session.lineage();
         }
         self.account.unlock();
-        done
+        // If the job has failed, its marks stay with the login until a later job sends them.
+        JobResult { marks_due: self.account.marks_due.filter(|_| done.result.is_ok() || !is_mark), ..done }
     }
 
     async fn execute_job(&mut self, job: Job, done: &mut JobResult) -> Result<Reply> {
+        if matches!(job, Job::Query(_) | Job::Read { .. } | Job::MarkAll) && self.account.marks_due.is_some() {
+            self.send_deferred_marks().await; // The result must not count messages as unread that were shown.
+        }
         match job {
             Job::Send(mut outgoing) => {
                 if outgoing.is_typed {
@@ -200,7 +213,13 @@ impl Worker {
             }
             Job::Query(Query::ListHistory(query)) => inbox::history(&self.account, query).await.map(Reply::Messages),
             Job::Query(query) => self.account.query(query).await,
-            Job::Mark(shown) => self.account.mark(self.lineage, shown, None).await.map(|()| Reply::Done(chat::Done {})),
+            Job::Mark { shown, is_urgent } => {
+                match is_urgent {
+                    true => self.account.mark(self.lineage, shown, None).await?,
+                    false => self.account.mark_soon(self.lineage, shown, None).await?,
+                }
+                Ok(Reply::Done(chat::Done {}))
+            }
             Job::MarkAll => {
                 let count = u32::try_from(self.account.mark_all().await?).unwrap_or(u32::MAX);
                 Ok(Reply::Marked(chat::Marked { count, more: false }))

@@ -64,6 +64,8 @@ struct State {
     devices: HashMap<String, SessionId>,
     /// The retained events, each with the id of its session or topic.
     pushes: Vec<([u8; 16], pb::Push)>,
+    /// All events of the module in this lineage, also those that were dropped.
+    emitted: Vec<([u8; 16], Vec<u8>)>,
     /// Whether a version of the module runs that knows neither reactions nor editing.
     is_old: bool,
     /// Whether the nodes reject the admin API, as they do for callers without a certificate if they use TLS.
@@ -76,6 +78,8 @@ struct State {
     typed_to: Vec<String>,
     /// Number of requests that the module has got.
     request_count: usize,
+    /// Number of the clients' queries of the feed.
+    feed_query_count: usize,
     /// Ids of the messages that clients have fetched. A set, because a client repeats a query that is slow.
     fetched: BTreeSet<u64>,
 }
@@ -127,11 +131,13 @@ impl Server {
             drops_events: false,
             lineage: 5,
             pushes: Vec::new(),
+            emitted: Vec::new(),
             is_old: false,
             log_index: 0,
             faults: VecDeque::new(),
             typed_to: Vec::new(),
             request_count: 0,
+            feed_query_count: 0,
             fetched: BTreeSet::new(),
         };
         let node = Node {
@@ -190,6 +196,10 @@ impl Server {
         self.node.state().request_count
     }
 
+    pub(crate) fn feed_query_count(&self) -> usize {
+        self.node.state().feed_query_count
+    }
+
     pub(crate) fn fetched_count(&self) -> usize {
         self.node.state().fetched.len()
     }
@@ -221,7 +231,7 @@ impl Server {
     /// Pushes a notice to an account, without storing it.
     pub(crate) fn pass(&self, to: &str, event: chat::chat_push::Event) {
         let session = self.node.state().session_of(to);
-        self.node.passing.send((session.0, chat::ChatPush { event: Some(event) }.encode_to_vec())).unwrap();
+        self.node.passing.send((session.0, chat::ChatPush::from(event).encode_to_vec())).unwrap();
     }
 
     /// Returns how many messages of an account are unread.
@@ -334,8 +344,10 @@ impl State {
         let outcome = self.chat.request(session, request);
         self.request_count += 1;
         self.log_index += 1;
+        let events = Vec::from_iter(outcome.pushes.into_iter().map(|push| (push.to, push.payload)));
+        self.emitted.extend(events.clone());
         if !self.drops_events {
-            self.retain(outcome.pushes.into_iter().map(|push| (push.to, push.payload)));
+            self.retain(events);
         }
         outcome.reply.unwrap()
     }
@@ -515,6 +527,7 @@ impl service::ReplicatorService for Node {
         let request = request.into_inner();
         let mut query = chat::ChatQuery::decode(&request.request[..]).unwrap();
         if matches!(query.action, Some(chat_query::Action::ListChanges(_))) {
+            self.state().feed_query_count += 1;
             self.is_feed_paused.subscribe().wait_for(|is_paused| !is_paused).await.unwrap();
         }
         self.wait_while_paused().await;

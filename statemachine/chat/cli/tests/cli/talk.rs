@@ -1,5 +1,6 @@
 //! Tests the interactive mode with plain lines and with JSON.
 
+mod listen;
 mod random;
 pub(crate) mod terminal;
 
@@ -14,6 +15,7 @@ use std::{
 };
 
 use replicator_proto::chat::v1::{Presence, PresenceNotice, TypingNotice, chat_push::Event};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::{
@@ -57,6 +59,10 @@ impl Talk {
 
     fn say(&mut self, line: &str) {
         writeln!(self.input.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// Waits for an output line that `wanted` accepts, as long as other lines arrive.

@@ -92,12 +92,24 @@ impl Server {
         self.node.state().drops_events = drops_events;
     }
 
-    /// Delivers the last `count` events again, in a new log entry.
-    pub(crate) fn repeat_events(&self, count: usize) {
+    /// Delivers the last `count` events in a new log entry, also those that were dropped. With `is_reversed`, the newest
+    /// comes first.
+    pub(crate) fn repeat_events(&self, count: usize, is_reversed: bool) {
         let mut state = self.node.state();
-        let last = &state.pushes[state.pushes.len().saturating_sub(count)..];
-        let events: Vec<_> = last.iter().map(|(to, push)| (*to, push.payload.to_vec())).collect();
+        let mut events = state.emitted[state.emitted.len().saturating_sub(count)..].to_vec();
+        if is_reversed {
+            events.reverse();
+        }
         state.connect();
+        state.retain(events);
+        self.node.changed.send_replace(());
+    }
+
+    /// Sends all sessions an event that says nothing, after which clients must query the feed.
+    pub(crate) fn signal_changes(&self) {
+        let mut state = self.node.state();
+        state.connect();
+        let events: Vec<_> = state.connected.iter().map(|session| (session.0, Vec::new())).collect();
         state.retain(events);
         self.node.changed.send_replace(());
     }
@@ -122,7 +134,7 @@ impl Server {
             state.chat.begin_lineage();
         }
         (state.lineage, state.log_index) = (state.lineage + 1, 2 * state.connected.len() as u64);
-        (state.sessions, state.devices, state.pushes) = Default::default();
+        (state.sessions, state.devices, state.pushes, state.emitted) = Default::default();
         self.node.changed.send_replace(());
     }
 }

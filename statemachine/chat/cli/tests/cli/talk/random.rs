@@ -123,7 +123,8 @@ impl World {
     fn step(&mut self) {
         let at = self.random.below(CLIENTS.len() as u64) as usize;
         match self.random.below(100) {
-            0..28 => self.send(),
+            0..20 => self.send(),
+            20..28 => self.send_burst(),
             28..52 => self.change_message(CLIENTS[at].0),
             52..62 => self.change_membership(at),
             62..66 => {
@@ -132,7 +133,7 @@ impl World {
             }
             66..69 => {
                 self.trace.push("repeat events".to_owned());
-                self.server.repeat_events(1 + self.random.below(12) as usize);
+                self.server.repeat_events(1 + self.random.below(12) as usize, self.random.below(2) == 0);
             }
             69..73 => {
                 self.trace.push("pause".to_owned());
@@ -174,8 +175,30 @@ impl World {
 
     /// Sends a message to a group, to another account, or to the sender.
     fn send(&mut self) {
+        let (from, to, group) = self.choose_recipient();
+        self.send_to(from, to, group);
+    }
+
+    /// Sends three messages to one conversation. Their events may be lost, and may then come late and reversed.
+    fn send_burst(&mut self) {
+        let (from, to, group) = self.choose_recipient();
+        for _ in 0..3 {
+            let drops_events = self.random.below(2) == 0;
+            self.trace.push(format!("drop events: {drops_events}"));
+            self.server.set_dropping_events(drops_events);
+            self.send_to(from, to, group);
+        }
+        self.server.repeat_events(self.random.below(6) as usize, true);
+    }
+
+    /// Returns a sender, an account, and the group to which the sender writes instead, if any.
+    fn choose_recipient(&mut self) -> (&'static str, &'static str, Option<u64>) {
         let [from, to] = [(); 2].map(|()| self.random.pick(&CLIENTS).unwrap().0);
-        let action = match self.random.pick(&self.groups).filter(|_| self.random.below(3) > 0) {
+        (from, to, self.random.pick(&self.groups).filter(|_| self.random.below(3) > 0))
+    }
+
+    fn send_to(&mut self, from: &str, to: &str, group: Option<u64>) {
+        let action = match group {
             Some(conversation) => Action::Post(chat::Post { conversation, text: self.text(), ..Default::default() }),
             None => Action::Send(chat::Send { to: to.to_owned(), text: self.text() }),
         };
@@ -239,9 +262,11 @@ impl World {
         self.clients.iter_mut().for_each(|client| client.ledger.record_swap());
     }
 
-    /// Sends a message from [`BELL`] to a client, whose event isn't lost.
+    /// Sends a message from [`BELL`] to a client, whose event isn't lost. The client queries the feed before it shows the
+    /// message, as its poll would do.
     fn ring(&mut self, at: usize) -> chat::Sent {
         self.server.set_dropping_events(false);
+        self.server.signal_changes();
         let name = CLIENTS[at].0;
         let send = Action::Send(chat::Send { to: name.to_owned(), text: self.text() });
         let Reply::Sent(sent) = self.request(BELL, send) else { panic!("{name} can't be reached") };

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, process::Stdio, sync::mpsc::RecvTimeoutError};
 
 use replicator_proto::chat::v1::Message;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{
@@ -207,20 +208,19 @@ impl Client {
         }
     }
 
-    /// Ends a client that has caught up, once it has marked all messages.
+    /// Ends a client that has caught up, which must then have marked all messages.
     pub(super) fn stop(&mut self, server: &Server) {
-        let what = format!("{} marks all messages", self.user.name);
-        server.wait_for(&what, || (unread(&self.history(server)).count() == 0).then_some(()));
         if let Some(mut terminal) = self.terminal.take() {
             terminal.keys("\x04");
             assert!(terminal.talk.child.wait().unwrap().success());
         }
         match &mut self.process {
-            Some(process) if self.kind == Kind::Listen => process.child.kill().unwrap(),
+            Some(process) if self.kind == Kind::Listen => process.signal(Signal::INT),
             Some(process) => process.input = None,
             None => {}
         }
         self.wait_for_exit();
+        assert_eq!(unread(&self.history(server)).next(), None, "{} has left a message unread", self.user.name);
         if self.kind != Kind::Listen {
             self.ledger.record_exit();
         }
