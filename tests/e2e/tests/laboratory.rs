@@ -323,6 +323,16 @@ fn tables_runs_each_load_and_compares_with_a_baseline() {
 }
 
 #[test]
+fn chat_delivers_each_message_of_a_few_pairs_once() {
+    scenario(async |s| {
+        let chat = ["chat", "--loads", "pairs", "--pairs", "2", "--rounds", "2", "--duration-ms", "50", "-o", "json"];
+        let value = run_in_test_dir(s, &laboratory(), &chat).await?.exits(0)?.json()?;
+        assert_fields(&value["figures"][0], &[("what", "chat, delivered and marked, 2 pairs".into())])?;
+        above_zero(&value["figures"][0], &["median"])
+    });
+}
+
+#[test]
 #[ignore = "keeps all cores busy: make test-all"]
 fn mixed_load_refuses_no_call_of_the_quiet_caller() {
     scenario(async |s| {

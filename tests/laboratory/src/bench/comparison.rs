@@ -12,8 +12,6 @@ use replicator_cli::{
 use replicator_cluster::Cluster;
 use serde_json::{Value, json};
 
-use super::chart::{self, Group};
-
 /// Unit of throughput metrics: requests per second.
 pub(super) const RATE: &str = "/s";
 
@@ -155,9 +153,16 @@ impl Comparison {
 
     /// Records one round's figures, with those of the `baseline` as their references. `baseline` may be empty.
     pub(super) fn add_round(&mut self, ours: Figures, baseline: &Figures) {
+        self.add_round_beside(ours, &[("baseline", baseline.clone())]);
+    }
+
+    /// Like [`Comparison::add_round`], with the name and the figures of each of the `others` systems.
+    pub(super) fn add_round_beside(&mut self, ours: Figures, others: &[(&'static str, Figures)]) {
         for (index, (what, unit, value)) in ours.into_iter().enumerate() {
             let figure = self.figure(what, unit, value);
-            baseline.get(index).into_iter().for_each(|(.., value)| figure.add_reference("baseline", *value));
+            for (name, theirs) in others {
+                theirs.get(index).into_iter().for_each(|(.., value)| figure.add_reference(name, *value));
+            }
         }
     }
 
@@ -178,18 +183,6 @@ impl Comparison {
                 Ok(())
             }
         }
-    }
-
-    /// Renders the medians of the throughput metrics (unit [`RATE`]) as an SVG chart. `rounds` is caption text that
-    /// describes the runs.
-    pub(super) fn chart(&self, rounds: &str) -> String {
-        let groups = self.figures.iter().filter(|figure| figure.unit == RATE).map(|figure| {
-            let others = figure.references.iter().map(|reference| (reference.what, median(&reference.values)));
-            let rates = [("replicator", median(&figure.values))].into_iter().chain(others).collect();
-            Group { load: figure.what.clone(), rates }
-        });
-        let method = [vec![self.machine.to_string(), format!("medians of {rounds}")], self.notes.clone()].concat();
-        chart::svg(&Vec::from_iter(groups), &method)
     }
 
     fn head(&self) -> String {
@@ -234,7 +227,7 @@ impl Comparison {
         text
     }
 
-    fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let loads = self.loads.iter().map(|loads| {
             json!({
                 "what": loads.what,
@@ -251,6 +244,7 @@ impl Comparison {
         });
         json!({
             "machine": self.machine.json(),
+            "machine_text": self.machine.to_string(),
             "about": self.about,
             "notes": self.notes,
             "loads": loads.collect::<Vec<_>>(),

@@ -5,15 +5,18 @@ mod against;
 mod applications;
 mod bank;
 mod chart;
+mod chat;
 mod clusters;
 mod comparison;
 mod distance;
 mod failover;
+mod http;
 mod images;
 mod lag;
 mod perf;
 mod plain;
 mod replay;
+mod routes;
 mod soak;
 mod state;
 mod swap;
@@ -32,6 +35,12 @@ pub(crate) enum Benchmark {
     /// Compare with other systems, which are started on this computer too. Runs a fixed set of loads, and takes some
     /// minutes
     Compare(against::CompareArgs),
+    /// Compare the chat with Valkey and NATS JetStream: direct messages, groups and idle users
+    Chat(chat::ChatArgs),
+    /// Compare a service's routes in Hono with the same application on Node.js with PostgreSQL
+    Routes(routes::RoutesArgs),
+    /// Draw the rates in the JSON reports of `chat`, `routes` and `compare` as one bar chart
+    Chart(chart::ChartArgs),
     /// Measure the paths that applications use: overload, long queries, HTTP calls, events and live queries
     Applications(applications::ApplicationsArgs),
     /// Measure ordinary queries on tables: live queries, long pages, built statements and Drizzle
@@ -59,6 +68,9 @@ impl Benchmark {
         replicator_bench::raise_file_limit();
         match self {
             Self::Compare(args) => against::run(&args).await,
+            Self::Chat(args) => chat::run(args).await,
+            Self::Routes(args) => routes::run(args).await,
+            Self::Chart(args) => chart::run(&args),
             Self::Applications(args) => applications::run(args).await,
             Self::Tables(args) => tables::run(args).await,
             Self::Images(args) => images::run(args).await,

@@ -4,10 +4,10 @@
 //! same number of connections to the leader of each system. Each system is warmed up before its first load.
 
 pub(super) mod etcd;
-mod nats;
+pub(super) mod nats;
 mod pipeline;
-mod postgres;
-mod processes;
+pub(super) mod postgres;
+pub(super) mod processes;
 mod replicator;
 mod suites;
 mod turns;
@@ -37,6 +37,7 @@ use replicator_dev::cluster_layout::ClusterLayout;
 
 use self::{etcd::Etcd, nats::Nats, postgres::Postgres, processes::find_program, suites::Suite, turns::Contender};
 use super::{
+    chart,
     clusters::start_baseline,
     comparison::Comparison,
     work::{Load, Work},
@@ -196,7 +197,7 @@ pub(super) async fn run(args: &CompareArgs) -> Result<(), Failure> {
     }
     let report = report.context("--against names no program")?;
     if let Some(file) = chart {
-        std::fs::write(&file.scratch, report.chart(&describe_rounds(args))).context("can't write the chart")?;
+        std::fs::write(&file.scratch, chart::draw(&[report.json()], &[])?).context("can't write the chart")?;
         file.finish()?;
     }
     match args.cluster.output.output {
@@ -235,13 +236,10 @@ async fn find_modules(suite: Suite, baseline: Option<&Path>) -> anyhow::Result<(
     Ok((ours, Some((program, theirs))))
 }
 
-fn describe_rounds(args: &CompareArgs) -> String {
-    format!("{} of {} s in turn", output::count(args.rounds as usize, "round"), args.seconds)
-}
-
 fn new_report(cluster: &Cluster, layout: &ClusterLayout, args: &CompareArgs) -> Comparison {
     let mut report = Comparison::new(cluster);
-    report.about = format!("{}; medians, and the median of each round's ratio", describe_rounds(args));
+    let rounds = output::count(args.rounds as usize, "round");
+    report.about = format!("{rounds} of {} s in turn; medians, and the median of each round's ratio", args.seconds);
     report.notes.push(format!("replicator has {} in mode {layout}", output::count(cluster.len(), "node")));
     let connections = "all systems get equal connections: one for each client of a bank, unless the load names a number, and otherwise 4";
     report.notes.push(connections.to_owned());

@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use replicator_bench::{
     load::{LoadClient, LoadMeasurement, run_clients},
     random::SeededRandom,
 };
 use replicator_client::Consistency;
 use replicator_cluster::Cluster;
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
-};
 
 use super::{Figures, cpu_us_each};
-use crate::bench::work::{Load, Work};
+use crate::bench::{
+    http::HttpConnection,
+    work::{Load, Work},
+};
 
 const CLIENTS: usize = 256;
 /// Time limit for the setup phase that stores idempotency keys.
@@ -49,8 +48,7 @@ enum CallKind {
 
 /// An HTTP/1.1 client with its own connection, which increments its own counter in the `tally` service.
 pub(super) struct HttpCaller {
-    connection: BufReader<TcpStream>,
-    address: String,
+    connection: HttpConnection,
     number: u64,
     kind: CallKind,
     random: SeededRandom,
@@ -62,22 +60,21 @@ impl HttpCaller {
     pub(super) async fn connect_all(address: &str, count: usize) -> anyhow::Result<Vec<Self>> {
         let mut callers = Vec::new();
         for number in 0..count as u64 {
-            let connection = BufReader::new(TcpStream::connect(address).await?);
+            let connection = HttpConnection::open(address).await?;
             let random = SeededRandom::new(number, 0);
-            let (address, page_headers) = (address.to_owned(), String::new());
-            callers.push(Self { connection, address, number, kind: CallKind::Plain, random, page_headers });
+            callers.push(Self { connection, number, kind: CallKind::Plain, random, page_headers: String::new() });
         }
         Ok(callers)
     }
 
     /// Logs in like a web page, and checks that the node authenticates the resulting cookies.
     async fn log_in(&mut self) -> anyhow::Result<()> {
-        let page = format!("{BROWSER_HEADERS}Origin: http://{0}\r\nReferer: http://{0}/\r\n", self.address);
-        let (head, user) = self.send("POST /v1/login", &page, "{}", "200").await?;
+        let page = format!("{BROWSER_HEADERS}Origin: http://{0}\r\nReferer: http://{0}/\r\n", self.connection.address);
+        let (head, user) = self.connection.send("POST /v1/login", &page, "{}", "200").await?;
         let cookies = head.lines().filter_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
         let cookies = cookies.collect::<Vec<_>>().join("; ");
         let headers = format!("{page}Cookie: {cookies}\r\n");
-        let (_, known) = self.send("GET /v1/user", &headers, "", "200").await?;
+        let (_, known) = self.connection.send("GET /v1/user", &headers, "", "200").await?;
         ensure!(known == user, "the node doesn't accept the login that it has created");
         self.page_headers = headers;
         Ok(())
@@ -94,39 +91,7 @@ impl HttpCaller {
                 &format!("idempotency-key: $auto:1800000000:{:016x}{:016x}\r\n", self.random.next_u64(), self.number);
         }
         let body = format!(r#"{{"name":"{name}","amount":{amount}}}"#);
-        self.send("POST /v1/call/add", &headers, &body, expected).await.map(drop)
-    }
-
-    /// Sends an HTTP request, and returns the response's head and body. Fails unless the status is `expected`.
-    async fn send(
-        &mut self,
-        request: &str,
-        headers: &str,
-        body: &str,
-        expected: &str,
-    ) -> anyhow::Result<(String, Vec<u8>)> {
-        let (host, length) = (&self.address, body.len());
-        let call = format!("{request} HTTP/1.1\r\nhost: {host}\r\n{headers}content-length: {length}\r\n\r\n{body}");
-        self.connection.write_all(call.as_bytes()).await?;
-        let head = self.read_to_empty_line().await?;
-        let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) else {
-            // A slow response is chunked: heartbeats, followed by a JSON object with the status.
-            let chunks = self.read_to_empty_line().await?;
-            ensure!(chunks.contains(&format!("{{\"status\":{expected},")), "the node answered {chunks}");
-            return Ok((head, chunks.into_bytes()));
-        };
-        let mut body = vec![0; length.parse::<usize>().context("an answer has an invalid length")?];
-        self.connection.read_exact(&mut body).await?;
-        ensure!(head.split(' ').nth(1) == Some(expected), "the node answered {}", String::from_utf8_lossy(&body));
-        Ok((head, body))
-    }
-
-    async fn read_to_empty_line(&mut self) -> anyhow::Result<String> {
-        let mut lines = String::new();
-        while !lines.ends_with("\r\n\r\n") {
-            ensure!(self.connection.read_line(&mut lines).await? > 0, "the node has closed the connection");
-        }
-        Ok(lines)
+        self.connection.send("POST /v1/call/add", &headers, &body, expected).await.map(drop)
     }
 }
 

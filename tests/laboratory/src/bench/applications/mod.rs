@@ -176,7 +176,7 @@ fn new_report(cluster: &Cluster, args: &ApplicationsArgs) -> Comparison {
 }
 
 /// Returns the nodes' total CPU time per request, in microseconds. Fails if any request failed.
-fn cpu_us_each(measured: &LoadMeasurement) -> anyhow::Result<f64> {
+pub(super) fn cpu_us_each(measured: &LoadMeasurement) -> anyhow::Result<f64> {
     if let Some(error) = &measured.first_error {
         bail!("{} errors, the first: {error}", measured.errors);
     }

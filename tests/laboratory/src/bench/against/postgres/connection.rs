@@ -25,7 +25,7 @@ const READY: u8 = b'Z';
 /// Buffer capacity reserved for each socket read: enough for a page of rows.
 const READ_BYTES: usize = 4 << 10;
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: TcpStream,
     outgoing: Vec<u8>,
     received: BytesMut,
@@ -45,7 +45,7 @@ impl Connection {
     }
 
     /// Runs statements that return at most one column. Returns the value in the last row as text.
-    pub(super) async fn query(&mut self, sql: &str) -> anyhow::Result<Option<BytesMut>> {
+    pub(crate) async fn query(&mut self, sql: &str) -> anyhow::Result<Option<BytesMut>> {
         self.put_message(QUERY, format!("{sql}\0").as_bytes());
         self.exchange().await
     }

@@ -5,7 +5,7 @@
 //! has its own connection. Connections are reused across loads, which keeps their plans and caches warm.
 
 mod connection;
-mod servers;
+pub(crate) mod servers;
 
 use std::{
     cell::RefCell,
@@ -14,16 +14,18 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use futures::future::LocalBoxFuture;
 use replicator_bench::{
     load::{self, DEADLINE, LoadClient, LoadMeasurement, WARM_UP},
     random::SeededRandom,
 };
 use replicator_client::Consistency;
-use replicator_cluster::wait_until;
 
-use self::{connection::Connection, servers::Servers};
+use self::{
+    connection::Connection,
+    servers::{Servers, check_standbys},
+};
 use super::{OtherSystem, processes::with_children};
 use crate::bench::{
     bank::{self, ACCOUNTS, Accounts, Call, FIRST_BALANCE},
@@ -52,11 +54,6 @@ prepare transfer (int, int) as select transfer($1, $2, 1);
 prepare balance (int) as select balance from account where id = $1;
 prepare page (int) as select id, balance from account where id >= $1 order by id limit 50";
 
-/// SQL that counts the synchronous streaming standbys. Yields 0 if `synchronous_commit` or `fsync` isn't `on`.
-const SYNCHRONOUS_STANDBYS: &str = "
-select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'
-  and current_setting('synchronous_commit') = 'on' and current_setting('fsync') = 'on'";
-
 pub(super) struct Postgres {
     /// Pool of idle connections.
     connections: RefCell<Vec<Connection>>,
@@ -67,7 +64,6 @@ impl Postgres {
     pub(super) async fn start(dir: &Path) -> anyhow::Result<Self> {
         let servers = Servers::start(dir).await?;
         let mut admin = servers.connect().await?;
-        wait_until("PostgreSQL's standbys are synchronous", async || check_standbys(&mut admin).await).await?;
         let fill = format!("insert into account select n - 1, {FIRST_BALANCE} from generate_series(1, {ACCOUNTS}) n");
         for sql in [SCHEMA, &fill, "vacuum analyze account"] {
             admin.query(sql).await?;
@@ -81,12 +77,6 @@ impl Postgres {
         }
         Ok(Self { connections: connections.into(), servers })
     }
-}
-
-async fn check_standbys(primary: &mut Connection) -> anyhow::Result<()> {
-    let count = primary.query(SYNCHRONOUS_STANDBYS).await?.unwrap_or_default();
-    ensure!(count == "2", "only {} of 2 standbys can confirm a commit", String::from_utf8_lossy(&count));
-    Ok(())
 }
 
 impl OtherSystem for Postgres {

@@ -32,11 +32,16 @@ max_wal_size = 4GB
 synchronous_standby_names = 'ANY 1 (*)'
 ";
 
+/// SQL that counts the synchronous streaming standbys. Yields 0 if `synchronous_commit` or `fsync` isn't `on`.
+const SYNCHRONOUS_STANDBYS: &str = "
+select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'
+  and current_setting('synchronous_commit') = 'on' and current_setting('fsync') = 'on'";
+
 /// PostgreSQL's immediate shutdown signal. Unlike SIGKILL, it also stops child processes and frees shared memory.
 const IMMEDIATE_SHUTDOWN: Signal = Signal::QUIT;
 
 /// A PostgreSQL primary and two standbys. Dropping this stops them and deletes their data, but keeps their logs.
-pub(super) struct Servers {
+pub(crate) struct Servers {
     processes: Processes,
     /// The folder of PostgreSQL's programs.
     programs: PathBuf,
@@ -50,7 +55,7 @@ pub(super) struct Servers {
 impl Servers {
     /// Creates `dir`, and starts the servers in it. The parent of `dir` must be private to this benchmark, because its
     /// permissions may be changed.
-    pub(super) async fn start(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(dir: &Path) -> anyhow::Result<Self> {
         let random = || getrandom::u64().context("no random bytes");
         let mut servers = Self {
             processes: Processes::default(),
@@ -78,16 +83,24 @@ impl Servers {
             run(copy.env("PGPASSWORD", &servers.password))?;
             servers.start_server(index)?;
         }
+        let mut admin = servers.connect().await?;
+        wait_until("PostgreSQL's standbys are synchronous", async || check_standbys(&mut admin).await).await?;
         Ok(servers)
     }
 
     /// Opens a connection to the primary.
-    pub(super) async fn connect(&self) -> anyhow::Result<Connection> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Connection> {
         Connection::open(self.ports[0], &self.password).await
     }
 
+    /// Returns the environment variables with which libpq and similar clients connect to the primary.
+    pub(crate) fn client_variables(&self) -> [(&'static str, String); 4] {
+        let (host, port, user) = ("127.0.0.1".to_owned(), self.ports[0].to_string(), "postgres".to_owned());
+        [("PGHOST", host), ("PGPORT", port), ("PGUSER", user), ("PGPASSWORD", self.password.clone())]
+    }
+
     /// Process id of each server's postmaster, the parent of its other processes.
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.processes.pids()
     }
 
@@ -145,6 +158,12 @@ impl Drop for Servers {
             let _ = fs::remove_dir_all(self.dir.join(name));
         }
     }
+}
+
+pub(super) async fn check_standbys(primary: &mut Connection) -> anyhow::Result<()> {
+    let count = primary.query(SYNCHRONOUS_STANDBYS).await?.unwrap_or_default();
+    ensure!(count == "2", "only {} of 2 standbys can confirm a commit", String::from_utf8_lossy(&count));
+    Ok(())
 }
 
 /// Returns the uid and gid of `postgres` or `nobody`, because PostgreSQL refuses to run as root.
