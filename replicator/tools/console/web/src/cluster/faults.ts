@@ -5,5 +5,6 @@ import { updateFaults } from "./live";
 /** Returns the action of a group of the demo's controls, and the function that starts it. */
 export function useFaultAction(): [Action<void>, (change: FaultChange) => Promise<void>] {
   const action = useAction<void>();
-  return [action, (change) => action.start(() => updateFaults(changeFaults(change)))];
+  // The response is passed on only once it has arrived, so that it counts as newer than the polls sent meanwhile.
+  return [action, (change) => action.start(async () => updateFaults(await changeFaults(change)))];
 }

@@ -100,7 +100,7 @@ function addEvents(news: ClusterEvent[]) {
 let [requestsSent, newestAnswered] = [0, 0];
 
 /** Shows the faults that a request returns, unless a later request has been answered before it. */
-export async function updateFaults(request: Promise<Faults | null>) {
+export async function updateFaults(request: Promise<Faults | null> | Faults) {
   const number = ++requestsSent;
   const now = await request;
   if (number < newestAnswered) return;
