@@ -65,6 +65,9 @@ export async function send(page: Page, text: string) {
 
 /** Returns a button of a message's toolbar. */
 export async function tool(page: Page, text: string, name: RegExp) {
+  // If the messages move under the pointer, another message gets the toolbar.
+  await page.mouse.move(0, 0);
+  await message(page, text).blur();
   await message(page, text).focus();
   return button(message(page, text).getByRole("toolbar"), name);
 }
