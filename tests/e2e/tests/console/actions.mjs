@@ -144,15 +144,19 @@ export async function tryMemberActions(t, { page, nodes, extra, successor }) {
 /** Tries the faults of a demo with one node, and undoes them. */
 export async function tryFaults(t, page) {
   const [card, details, toolbar] = [page.locator(".node"), page.locator(".details"), page.locator(".toolbar")];
+  const undoBy = async (act) => {
+    await Promise.all([page.waitForResponse(/api\/faults$/), act()]);
+    await details.locator(".running").waitFor({ state: "detached" });
+  };
   const tryButton = async (scope, name, undo) => {
     await tryAction(page, { scope, trigger: doubleClick(button(scope, name)), done: () => button(scope, undo).waitFor() });
-    await button(scope, undo).click();
+    await undoBy(() => button(scope, undo).click());
   };
   const trySelect = async (label, value) => {
     const select = details.getByLabel(label);
     await tryAction(page, { scope: details, trigger: () => select.selectOption(value), done: () => details.locator(".running").waitFor({ state: "detached" }) });
     equal(await select.inputValue(), value);
-    await select.selectOption("0");
+    await undoBy(() => select.selectOption("0"));
   };
   await t.test("disconnect", () => tryButton(card, "Disconnect n1", "Connect n1"));
   await card.locator(".face").click();
