@@ -10,7 +10,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file chat/v1/chat.proto.
  */
 export const file_chat_v1_chat: GenFile = /*@__PURE__*/
-  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEi8goKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSAASJgoJcmVhZF9tYW55GCEgASgLMhEuY2hhdC52MS5SZWFkTWFueUgAQggKBmFjdGlvbiIvCghSZWdpc3RlchIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwiKwoFTG9naW4SDwoHYWNjb3VudBgBIAEoCRIRCglzaWduYXR1cmUYAiABKAwiCAoGTG9nb3V0IiAKBFNlbmQSCgoCdG8YASABKAkSDAoEdGV4dBgCIAEoCSIZCghSZWFkTmV4dBINCgVsaW1pdBgBIAEoDSIfCghNYXJrUmVhZBITCgttZXNzYWdlX2lkcxgBIAMoBCIlCg5EZWxldGVNZXNzYWdlcxITCgttZXNzYWdlX2lkcxgBIAMoBCIPCg1EZWxldGVBY2NvdW50Ii0KBVJlYWN0EhIKCm1lc3NhZ2VfaWQYASABKAQSEAoIcmVhY3Rpb24YAiABKAkiNAoERWRpdBIKCgJ0bxgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgEEgwKBHRleHQYAyABKAkiZQoEUG9zdBIUCgxjb252ZXJzYXRpb24YASABKAQSCgoCdG8YAiABKAkSDAoEdGV4dBgDIAEoCRIQCghyZXBseV90bxgEIAEoBBIbCgRmaWxlGAUgASgLMg0uY2hhdC52MS5GaWxlIhwKBlVuc2VuZBISCgptZXNzYWdlX2lkGAEgASgEIjQKCFJlYWRVcFRvEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIkcKCFJlYWRNYW55EigKDWNvbnZlcnNhdGlvbnMYASADKAsyES5jaGF0LnYxLlJlYWRVcFRvEhEKCWFsbF91cF90bxgCIAEoBCIsCgtDcmVhdGVHcm91cBIMCgRuYW1lGAEgASgJEg8KB21lbWJlcnMYAiADKAkiNQoMUmVtb3ZlTWVtYmVyEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJIkMKCFNldEFkbWluEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJEhAKCGlzX2FkbWluGAMgASgIIi4KBE11dGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGlzX211dGVkGAIgASgIIjAKBkludml0ZRIUCgxjb252ZXJzYXRpb24YASABKAQSEAoIYWNjb3VudHMYAiADKAkiIgoKTGVhdmVHcm91cBIUCgxjb252ZXJzYXRpb24YASABKAQiMQoLUmVuYW1lR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEEgwKBG5hbWUYAiABKAkiJgoGVXBsb2FkEg4KBm9mZnNldBgBIAEoBBIMCgRkYXRhGAIgASgMImAKDkNoYW5nZVBhc3N3b3JkEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDBIRCglzaWduYXR1cmUYAyABKAxKBAgEEAVSEGVuZF9vdGhlcl9sb2dpbnMiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIp0FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEiwKDGxpc3RfYmxvY2tlZBgOIAEoCzIULmNoYXQudjEuTGlzdEJsb2NrZWRIABIsCgxsaXN0X2NoYW5nZXMYDyABKAsyFC5jaGF0LnYxLkxpc3RDaGFuZ2VzSABCCAoGYWN0aW9uSgQIDRAOUhNsaXN0X2V4cGlyaW5nX2ZpbGVzIlsKC0xpc3RDaGFuZ2VzEiQKBWFmdGVyGAEgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3ISEQoJcGFnZV9zaXplGAIgASgNEhMKC3VucmVhZF9vbmx5GAMgASgIIkYKDENoYW5nZUN1cnNvchISCgptZXNzYWdlX2lkGAEgASgEEhEKCWxvZ19pbmRleBgCIAEoBBIPCgdvcmRpbmFsGAMgASgNIg0KC0xpc3RCbG9ja2VkIkYKDExpc3RBY2NvdW50cxIPCgdwYXR0ZXJuGAEgASgJEhEKCXBhZ2Vfc2l6ZRgCIAEoDRISCgpwYWdlX3Rva2VuGAMgASgJIlYKDExpc3RNZXNzYWdlcxITCgt1bnJlYWRfb25seRgBIAEoCBIRCglwYWdlX3NpemUYAiABKA0SEAoIYWZ0ZXJfaWQYAyABKAQSDAoEbGFzdBgEIAEoCCIICgZXaG9BbUkiFAoGVHlwaW5nEgoKAnRvGAEgASgJIkkKCEFubm91bmNlEiMKCHByZXNlbmNlGAEgASgOMhEuY2hhdC52MS5QcmVzZW5jZRIKCgJ0bxgCIAMoCRIMCgRhc2tzGAMgASgIIl4KEUxpc3RDb252ZXJzYXRpb25zEhEKCXBhZ2Vfc2l6ZRgBIAEoDRISCgpwYWdlX3Rva2VuGAIgASgEEhQKDGNvbnZlcnNhdGlvbhgDIAEoBBIMCgRuYW1lGAQgASgJImsKC0xpc3RIaXN0b3J5EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIRCgliZWZvcmVfaWQYAiABKAQSEAoIYWZ0ZXJfaWQYAyABKAQSEQoJcGFnZV9zaXplGAQgASgNEg4KBnNlYXJjaBgFIAEoCSIjCgtMaXN0TWVtYmVycxIUCgxjb252ZXJzYXRpb24YASABKAQiDAoKR2V0QWNjb3VudCIuCghSZWFkRmlsZRISCgptZXNzYWdlX2lkGAEgASgEEg4KBm9mZnNldBgCIAEoBCIgCghUeXBpbmdJbhIUCgxjb252ZXJzYXRpb24YASABKAQiDgoMTGlzdFNldHRpbmdzIo4HCgxDaGF0UmVzcG9uc2USIwoFZXJyb3IYASABKAsyEi5jaGF0LnYxLkNoYXRFcnJvckgAEikKCnJlZ2lzdGVyZWQYAiABKAsyEy5jaGF0LnYxLlJlZ2lzdGVyZWRIABImCglsb2dnZWRfaW4YAyABKAsyES5jaGF0LnYxLkxvZ2dlZEluSAASKAoKbG9nZ2VkX291dBgEIAEoCzISLmNoYXQudjEuTG9nZ2VkT3V0SAASHQoEc2VudBgFIAEoCzINLmNoYXQudjEuU2VudEgAEiUKCG1lc3NhZ2VzGAYgASgLMhEuY2hhdC52MS5NZXNzYWdlc0gAEiEKBm1hcmtlZBgHIAEoCzIPLmNoYXQudjEuTWFya2VkSAASIwoHZGVsZXRlZBgIIAEoCzIQLmNoYXQudjEuRGVsZXRlZEgAEjIKD2FjY291bnRfZGVsZXRlZBgJIAEoCzIXLmNoYXQudjEuQWNjb3VudERlbGV0ZWRIABIlCghhY2NvdW50cxgKIAEoCzIRLmNoYXQudjEuQWNjb3VudHNIABIlCghub3RpZmllZBgLIAEoCzIRLmNoYXQudjEuTm90aWZpZWRIABIjCgdyZWFjdGVkGAwgASgLMhAuY2hhdC52MS5SZWFjdGVkSAASIQoGZWRpdGVkGA0gASgLMg8uY2hhdC52MS5FZGl0ZWRIABIdCgRkb25lGA4gASgLMg0uY2hhdC52MS5Eb25lSAASLQoMY29udmVyc2F0aW9uGA8gASgLMhUuY2hhdC52MS5Db252ZXJzYXRpb25IABIvCg1jb252ZXJzYXRpb25zGBAgASgLMhYuY2hhdC52MS5Db252ZXJzYXRpb25zSAASJQoIdXBsb2FkZWQYESABKAsyES5jaGF0LnYxLlVwbG9hZGVkSAASLAoMZGV2aWNlX2FkZGVkGBIgASgLMhQuY2hhdC52MS5EZXZpY2VBZGRlZEgAEjIKD2FjY291bnRfZGV0YWlscxgTIAEoCzIXLmNoYXQudjEuQWNjb3VudERldGFpbHNIABImCglmaWxlX2RhdGEYFCABKAsyES5jaGF0LnYxLkZpbGVEYXRhSAASJQoIc2V0dGluZ3MYFSABKAsyES5jaGF0LnYxLlNldHRpbmdzSAASIwoHY2hhbmdlcxgWIAEoCzIQLmNoYXQudjEuQ2hhbmdlc0gAQggKBnJlc3VsdCJCCglDaGF0RXJyb3ISJAoEY29kZRgBIAEoDjIWLmNoYXQudjEuQ2hhdEVycm9yQ29kZRIPCgdtZXNzYWdlGAIgASgJIgwKClJlZ2lzdGVyZWQiXwoITG9nZ2VkSW4SDwoHYWNjb3VudBgBIAEoCRIOCgZ1bnJlYWQYAiABKAQSHQoQdW5yZWFkX2luX2dyb3VwcxgDIAEoBEgAiAEBQhMKEV91bnJlYWRfaW5fZ3JvdXBzIp0BCgdDaGFuZ2VzEiAKB2NoYW5nZXMYASADKAsyDy5jaGF0LnYxLkNoYW5nZRIsCg1jb252ZXJzYXRpb25zGAIgAygLMhUuY2hhdC52MS5Db252ZXJzYXRpb24SIwoEbmV4dBgDIAEoCzIVLmNoYXQudjEuQ2hhbmdlQ3Vyc29yEgwKBG1vcmUYBCABKAgSDwoHaGFzX2dhcBgFIAEoCCLCAQoGQ2hhbmdlEiEKBGtpbmQYASABKA4yEy5jaGF0LnYxLkNoYW5nZUtpbmQSFAoMY29udmVyc2F0aW9uGAIgASgEEhIKCm1lc3NhZ2VfaWQYAyABKAQSIQoHbWVzc2FnZRgEIAEoCzIQLmNoYXQudjEuTWVzc2FnZRIPCgdhY2NvdW50GAUgASgJEhAKCHJlYWN0aW9uGAYgASgJEiUKBmN1cnNvchgHIAEoCzIVLmNoYXQudjEuQ2hhbmdlQ3Vyc29yIgsKCUxvZ2dlZE91dCJUCgRTZW50EhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJcHVzaGVkX3RvGAIgASgNEhQKDGNvbnZlcnNhdGlvbhgDIAEoBBIPCgd0aW1lX3VzGAQgASgDIl0KCE1lc3NhZ2VzEiIKCG1lc3NhZ2VzGAEgAygLMhAuY2hhdC52MS5NZXNzYWdlEg4KBnVucmVhZBgCIAEoBBIMCgRtb3JlGAMgASgIEg8KB25leHRfaWQYBCABKAQiwAIKB01lc3NhZ2USCgoCaWQYASABKAQSDAoEZnJvbRgCIAEoCRIUCgxmcm9tX2RlbGV0ZWQYAyABKAgSDAoEdGV4dBgEIAEoCRIPCgd0aW1lX3VzGAUgASgDEg4KBnVucmVhZBgGIAEoCBIQCghyZWFjdGlvbhgHIAEoCRIRCgllZGl0ZWRfdXMYCCABKAMSFAoMY29udmVyc2F0aW9uGAkgASgEEiAKCHJlcGx5X3RvGAogASgLMg4uY2hhdC52MS5RdW90ZRIbCgRmaWxlGAsgASgLMg0uY2hhdC52MS5GaWxlEiQKCXJlYWN0aW9ucxgMIAMoCzIRLmNoYXQudjEuUmVhY3Rpb24SEAoIbWVudGlvbnMYDSADKAkSJAoGbm90aWNlGA4gASgLMhQuY2hhdC52MS5Hcm91cE5vdGljZSJTCgtHcm91cE5vdGljZRIkCgZjaGFuZ2UYASABKA4yFC5jaGF0LnYxLkdyb3VwQ2hhbmdlEhAKCGFjY291bnRzGAIgAygJEgwKBG5hbWUYAyABKAkiNwoFUXVvdGUSEgoKbWVzc2FnZV9pZBgBIAEoBBIMCgRmcm9tGAIgASgJEgwKBHRleHQYAyABKAkiSgoERmlsZRIMCgRuYW1lGAEgASgJEhIKCm1lZGlhX3R5cGUYAiABKAkSDQoFYnl0ZXMYAyABKARKBAgEEAVSC2lzX2V4cGlyaW5nIioKCFJlYWN0aW9uEgwKBGZyb20YASABKAkSEAoIcmVhY3Rpb24YAiABKAkiBgoERG9uZSLWAQoMQ29udmVyc2F0aW9uEgoKAmlkGAEgASgEEgwKBG5hbWUYAiABKAkSEAoIaXNfZ3JvdXAYAyABKAgSEgoKaXNfZGVsZXRlZBgEIAEoCBIPCgdtZW1iZXJzGAUgASgNEg0KBXRvcGljGAYgASgJEg4KBnVucmVhZBgHIAEoDRISCgpyZWFkX3VwX3RvGAggASgEEh4KBGxhc3QYCSABKAsyEC5jaGF0LnYxLk1lc3NhZ2USEAoIbWVudGlvbnMYCiABKA0SEAoIaXNfbXV0ZWQYCyABKAgiVgoNQ29udmVyc2F0aW9ucxIsCg1jb252ZXJzYXRpb25zGAEgAygLMhUuY2hhdC52MS5Db252ZXJzYXRpb24SFwoPbmV4dF9wYWdlX3Rva2VuGAIgASgEIhkKCFVwbG9hZGVkEg0KBWJ5dGVzGAEgASgEIh8KC0RldmljZUFkZGVkEhAKCGxvZ2luX2lkGAEgASgEIq0CCg5BY2NvdW50RGV0YWlscxIPCgdhY2NvdW50GAEgASgJEgoKAmlkGAIgASgEEhgKEGhhc19yZWNvdmVyeV9rZXkYAyABKAgSIgoGbG9naW5zGAQgAygLMhIuY2hhdC52MS5Mb2dpbkluZm8SGAoQbWFpbGJveF9tZXNzYWdlcxgFIAEoBBIcChRtYWlsYm94X21lc3NhZ2VzX21heBgGIAEoBBISCgpmaWxlX2J5dGVzGAcgASgEEhYKDmZpbGVfYnl0ZXNfbWF4GAggASgEEhYKDnRleHRfYnl0ZXNfbWF4GAkgASgEEhMKC2lzX29wZXJhdG9yGAogASgIEhQKDHdlYl9wdXNoX2tleRgLIAEoDBIZChF3ZWJfcHVzaF9lbmRwb2ludBgMIAEoCSIuCghTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJBCgdTZXR0aW5nEgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCRIRCgR1c2VkGAMgASgESACIAQFCBwoFX3VzZWQicwoJTG9naW5JbmZvEgoKAmlkGAEgASgEEg4KBmRldmljZRgCIAEoCRIQCghzaW5jZV91cxgDIAEoAxIVCg1sYXN0X2xvZ2luX3VzGAQgASgDEhAKCHNlc3Npb25zGAUgASgNEg8KB2lzX3RoaXMYBiABKAgiJwoIRmlsZURhdGESDAoEZGF0YRgBIAEoDBINCgVieXRlcxgCIAEoBCIlCgZNYXJrZWQSDQoFY291bnQYASABKA0SDAoEbW9yZRgCIAEoCCIYCgdEZWxldGVkEg0KBWNvdW50GAEgASgNIjIKDkFjY291bnREZWxldGVkEhAKCG1lc3NhZ2VzGAEgASgEEg4KBnVucmVhZBgCIAEoBCJFCghBY2NvdW50cxIQCghhY2NvdW50cxgBIAMoCRIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAkSDgoGYWRtaW5zGAMgAygJIhwKCE5vdGlmaWVkEhAKCHNlc3Npb25zGAEgASgNIhwKB1JlYWN0ZWQSEQoJcHVzaGVkX3RvGAEgASgNIhsKBkVkaXRlZBIRCglwdXNoZWRfdG8YASABKA0iwwMKCENoYXRQdXNoEiMKB21lc3NhZ2UYASABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIyCg9hY2NvdW50X2RlbGV0ZWQYAiABKAsyFy5jaGF0LnYxLkFjY291bnREZWxldGVkSAASJwoGdHlwaW5nGAMgASgLMhUuY2hhdC52MS5UeXBpbmdOb3RpY2VIABIrCghwcmVzZW5jZRgEIAEoCzIXLmNoYXQudjEuUHJlc2VuY2VOb3RpY2VIABIrCghyZWFjdGlvbhgFIAEoCzIXLmNoYXQudjEuUmVhY3Rpb25Ob3RpY2VIABIiCgZlZGl0ZWQYBiABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIoCgpsb2dnZWRfb3V0GAcgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIjCgd1cGRhdGVkGAggASgLMhAuY2hhdC52MS5NZXNzYWdlSAASIQoGdW5zZW50GAkgASgLMg8uY2hhdC52MS5VbnNlbnRIABI8ChRjb252ZXJzYXRpb25fY2hhbmdlZBgKIAEoCzIcLmNoYXQudjEuQ29udmVyc2F0aW9uQ2hhbmdlZEgAQgcKBWV2ZW50IjIKBlVuc2VudBIUCgxjb252ZXJzYXRpb24YASABKAQSEgoKbWVzc2FnZV9pZBgCIAEoBCIrChNDb252ZXJzYXRpb25DaGFuZ2VkEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCJECg5SZWFjdGlvbk5vdGljZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSEAoIcmVhY3Rpb24YAyABKAkiMgoMVHlwaW5nTm90aWNlEgwKBGZyb20YASABKAkSFAoMY29udmVyc2F0aW9uGAIgASgEIlQKDlByZXNlbmNlTm90aWNlEg8KB2FjY291bnQYASABKAkSIwoIcHJlc2VuY2UYAiABKA4yES5jaGF0LnYxLlByZXNlbmNlEgwKBGFza3MYAyABKAgqSgoIUHJlc2VuY2USGAoUUFJFU0VOQ0VfVU5TUEVDSUZJRUQQABIRCg1QUkVTRU5DRV9IRVJFEAESEQoNUFJFU0VOQ0VfR09ORRACKuQECg1DaGF0RXJyb3JDb2RlEh8KG0NIQVRfRVJST1JfQ09ERV9VTlNQRUNJRklFRBAAEhsKF0NIQVRfRVJST1JfQ09ERV9JTlZBTElEEAESIgoeQ0hBVF9FUlJPUl9DT0RFX0FDQ09VTlRfRVhJU1RTEAISIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQUNDT1VOVBADEiIKHkNIQVRfRVJST1JfQ09ERV9XUk9OR19QQVNTV09SRBAEEiEKHUNIQVRfRVJST1JfQ09ERV9OT1RfTE9HR0VEX0lOEAUSJQohQ0hBVF9FUlJPUl9DT0RFX0FMUkVBRFlfTE9HR0VEX0lOEAYSIAocQ0hBVF9FUlJPUl9DT0RFX01BSUxCT1hfRlVMTBAHEiEKHUNIQVRfRVJST1JfQ09ERV9MSU1JVF9SRUFDSEVEEAgSIgoeQ0hBVF9FUlJPUl9DT0RFX1VOS05PV05fQUNUSU9OEAkSIwofQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfTUVTU0FHRRAKEigKJENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0NPTlZFUlNBVElPThALEiAKHENIQVRfRVJST1JfQ09ERV9OT19TVUNIX0ZJTEUQDBIdChlDSEFUX0VSUk9SX0NPREVfTk9UX0FETUlOEA0SJQohQ0hBVF9FUlJPUl9DT0RFX0lOVklUQVRJT05fTkVFREVEEA4SGwoXQ0hBVF9FUlJPUl9DT0RFX0JMT0NLRUQQDxIhCh1DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9MT0dJThAQKrwBCgpDaGFuZ2VLaW5kEhsKF0NIQU5HRV9LSU5EX1VOU1BFQ0lGSUVEEAASEwoPQ0hBTkdFX0tJTkRfTkVXEAESFgoSQ0hBTkdFX0tJTkRfRURJVEVEEAISFwoTQ0hBTkdFX0tJTkRfUkVBQ1RFRBADEhcKE0NIQU5HRV9LSU5EX0RFTEVURUQQBBIcChhDSEFOR0VfS0lORF9DT05WRVJTQVRJT04QBRIUChBDSEFOR0VfS0lORF9MRUZUEAYq4AEKC0dyb3VwQ2hhbmdlEhwKGEdST1VQX0NIQU5HRV9VTlNQRUNJRklFRBAAEhgKFEdST1VQX0NIQU5HRV9DUkVBVEVEEAESFgoSR1JPVVBfQ0hBTkdFX0FEREVEEAISGAoUR1JPVVBfQ0hBTkdFX1JFTU9WRUQQAxIVChFHUk9VUF9DSEFOR0VfTEVGVBAEEhgKFEdST1VQX0NIQU5HRV9SRU5BTUVEEAUSGgoWR1JPVVBfQ0hBTkdFX0FQUE9JTlRFRBAGEhoKFkdST1VQX0NIQU5HRV9ESVNNSVNTRUQQB2IGcHJvdG8z");
+  fileDesc("ChJjaGF0L3YxL2NoYXQucHJvdG8SB2NoYXQudjEi8goKC0NoYXRSZXF1ZXN0EiUKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlckgAEh8KBWxvZ2luGAIgASgLMg4uY2hhdC52MS5Mb2dpbkgAEiEKBmxvZ291dBgDIAEoCzIPLmNoYXQudjEuTG9nb3V0SAASHQoEc2VuZBgEIAEoCzINLmNoYXQudjEuU2VuZEgAEiYKCXJlYWRfbmV4dBgFIAEoCzIRLmNoYXQudjEuUmVhZE5leHRIABImCgltYXJrX3JlYWQYBiABKAsyES5jaGF0LnYxLk1hcmtSZWFkSAASMgoPZGVsZXRlX21lc3NhZ2VzGAcgASgLMhcuY2hhdC52MS5EZWxldGVNZXNzYWdlc0gAEjAKDmRlbGV0ZV9hY2NvdW50GAggASgLMhYuY2hhdC52MS5EZWxldGVBY2NvdW50SAASHwoFcmVhY3QYCSABKAsyDi5jaGF0LnYxLlJlYWN0SAASHQoEZWRpdBgKIAEoCzINLmNoYXQudjEuRWRpdEgAEh0KBHBvc3QYCyABKAsyDS5jaGF0LnYxLlBvc3RIABIhCgZ1bnNlbmQYDCABKAsyDy5jaGF0LnYxLlVuc2VuZEgAEicKCnJlYWRfdXBfdG8YDSABKAsyES5jaGF0LnYxLlJlYWRVcFRvSAASLAoMY3JlYXRlX2dyb3VwGA4gASgLMhQuY2hhdC52MS5DcmVhdGVHcm91cEgAEiEKBmludml0ZRgPIAEoCzIPLmNoYXQudjEuSW52aXRlSAASKgoLbGVhdmVfZ3JvdXAYECABKAsyEy5jaGF0LnYxLkxlYXZlR3JvdXBIABIsCgxyZW5hbWVfZ3JvdXAYESABKAsyFC5jaGF0LnYxLlJlbmFtZUdyb3VwSAASIQoGdXBsb2FkGBIgASgLMg8uY2hhdC52MS5VcGxvYWRIABIyCg9jaGFuZ2VfcGFzc3dvcmQYEyABKAsyFy5jaGF0LnYxLkNoYW5nZVBhc3N3b3JkSAASMwoQc2V0X3JlY292ZXJ5X2tleRgUIAEoCzIXLmNoYXQudjEuU2V0UmVjb3ZlcnlLZXlIABIoCgphZGRfZGV2aWNlGBUgASgLMhIuY2hhdC52MS5BZGREZXZpY2VIABIsCgxkZXZpY2VfbG9naW4YFiABKAsyFC5jaGF0LnYxLkRldmljZUxvZ2luSAASJgoJZW5kX2xvZ2luGBcgASgLMhEuY2hhdC52MS5FbmRMb2dpbkgAEi4KDWVyYXNlX2FjY291bnQYGCABKAsyFS5jaGF0LnYxLkVyYXNlQWNjb3VudEgAEi4KDXJlbW92ZV9tZW1iZXIYGSABKAsyFS5jaGF0LnYxLlJlbW92ZU1lbWJlckgAEh0KBG11dGUYGiABKAsyDS5jaGF0LnYxLk11dGVIABImCglzZXRfYWRtaW4YGyABKAsyES5jaGF0LnYxLlNldEFkbWluSAASMgoPY2hhbmdlX3NldHRpbmdzGBwgASgLMhcuY2hhdC52MS5DaGFuZ2VTZXR0aW5nc0gAEisKDHNldF93ZWJfcHVzaBgdIAEoCzITLmNoYXQudjEuU2V0V2ViUHVzaEgAEjQKEHJlZ2lzdGVyX2ludml0ZWQYHiABKAsyGC5jaGF0LnYxLlJlZ2lzdGVySW52aXRlZEgAEjAKDnNldF9pbnZpdGF0aW9uGB8gASgLMhYuY2hhdC52MS5TZXRJbnZpdGF0aW9uSAASHwoFYmxvY2sYICABKAsyDi5jaGF0LnYxLkJsb2NrSAASJgoJcmVhZF9tYW55GCEgASgLMhEuY2hhdC52MS5SZWFkTWFueUgAQggKBmFjdGlvbiIvCghSZWdpc3RlchIPCgdhY2NvdW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwiKwoFTG9naW4SDwoHYWNjb3VudBgBIAEoCRIRCglzaWduYXR1cmUYAiABKAwiCAoGTG9nb3V0IiAKBFNlbmQSCgoCdG8YASABKAkSDAoEdGV4dBgCIAEoCSIZCghSZWFkTmV4dBINCgVsaW1pdBgBIAEoDSIfCghNYXJrUmVhZBITCgttZXNzYWdlX2lkcxgBIAMoBCIlCg5EZWxldGVNZXNzYWdlcxITCgttZXNzYWdlX2lkcxgBIAMoBCIPCg1EZWxldGVBY2NvdW50Ii0KBVJlYWN0EhIKCm1lc3NhZ2VfaWQYASABKAQSEAoIcmVhY3Rpb24YAiABKAkiNAoERWRpdBIKCgJ0bxgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgEEgwKBHRleHQYAyABKAkiZQoEUG9zdBIUCgxjb252ZXJzYXRpb24YASABKAQSCgoCdG8YAiABKAkSDAoEdGV4dBgDIAEoCRIQCghyZXBseV90bxgEIAEoBBIbCgRmaWxlGAUgASgLMg0uY2hhdC52MS5GaWxlIhwKBlVuc2VuZBISCgptZXNzYWdlX2lkGAEgASgEIjQKCFJlYWRVcFRvEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIkcKCFJlYWRNYW55EigKDWNvbnZlcnNhdGlvbnMYASADKAsyES5jaGF0LnYxLlJlYWRVcFRvEhEKCWFsbF91cF90bxgCIAEoBCIsCgtDcmVhdGVHcm91cBIMCgRuYW1lGAEgASgJEg8KB21lbWJlcnMYAiADKAkiNQoMUmVtb3ZlTWVtYmVyEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJIkMKCFNldEFkbWluEhQKDGNvbnZlcnNhdGlvbhgBIAEoBBIPCgdhY2NvdW50GAIgASgJEhAKCGlzX2FkbWluGAMgASgIIi4KBE11dGUSFAoMY29udmVyc2F0aW9uGAEgASgEEhAKCGlzX211dGVkGAIgASgIIjAKBkludml0ZRIUCgxjb252ZXJzYXRpb24YASABKAQSEAoIYWNjb3VudHMYAiADKAkiIgoKTGVhdmVHcm91cBIUCgxjb252ZXJzYXRpb24YASABKAQiMQoLUmVuYW1lR3JvdXASFAoMY29udmVyc2F0aW9uGAEgASgEEgwKBG5hbWUYAiABKAkiJgoGVXBsb2FkEg4KBm9mZnNldBgBIAEoBBIMCgRkYXRhGAIgASgMImAKDkNoYW5nZVBhc3N3b3JkEg8KB2FjY291bnQYASABKAkSEgoKcHVibGljX2tleRgCIAEoDBIRCglzaWduYXR1cmUYAyABKAxKBAgEEAVSEGVuZF9vdGhlcl9sb2dpbnMiSAoOU2V0UmVjb3ZlcnlLZXkSEgoKcHVibGljX2tleRgBIAEoDBIRCglzaWduYXR1cmUYAiABKAwSDwoHYWNjb3VudBgDIAEoCSItCglBZGREZXZpY2USEgoKcHVibGljX2tleRgBIAEoDBIMCgRuYW1lGAIgASgJIkMKC0RldmljZUxvZ2luEg8KB2FjY291bnQYASABKAkSEAoIbG9naW5faWQYAiABKAQSEQoJc2lnbmF0dXJlGAMgASgMIhwKCEVuZExvZ2luEhAKCGxvZ2luX2lkGAEgASgEIg4KDEVyYXNlQWNjb3VudCI0Cg5DaGFuZ2VTZXR0aW5ncxIiCghzZXR0aW5ncxgBIAMoCzIQLmNoYXQudjEuU2V0dGluZyJHCgpTZXRXZWJQdXNoEhAKCGVuZHBvaW50GAEgASgJEhIKCnB1YmxpY19rZXkYAiABKAwSEwoLYXV0aF9zZWNyZXQYAyABKAwiRAoPUmVnaXN0ZXJJbnZpdGVkEiMKCHJlZ2lzdGVyGAEgASgLMhEuY2hhdC52MS5SZWdpc3RlchIMCgRjb2RlGAIgASgJIjwKDVNldEludml0YXRpb24SDAoEY29kZRgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3ZhbGlkX3MYAyABKA0iLAoFQmxvY2sSDwoHYWNjb3VudBgBIAEoCRISCgppc19ibG9ja2VkGAIgASgIIp0FCglDaGF0UXVlcnkSLgoNbGlzdF9hY2NvdW50cxgBIAEoCzIVLmNoYXQudjEuTGlzdEFjY291bnRzSAASLgoNbGlzdF9tZXNzYWdlcxgCIAEoCzIVLmNoYXQudjEuTGlzdE1lc3NhZ2VzSAASIwoId2hvX2FtX2kYAyABKAsyDy5jaGF0LnYxLldob0FtSUgAEiEKBnR5cGluZxgEIAEoCzIPLmNoYXQudjEuVHlwaW5nSAASJQoIYW5ub3VuY2UYBSABKAsyES5jaGF0LnYxLkFubm91bmNlSAASOAoSbGlzdF9jb252ZXJzYXRpb25zGAYgASgLMhouY2hhdC52MS5MaXN0Q29udmVyc2F0aW9uc0gAEiwKDGxpc3RfaGlzdG9yeRgHIAEoCzIULmNoYXQudjEuTGlzdEhpc3RvcnlIABIsCgxsaXN0X21lbWJlcnMYCCABKAsyFC5jaGF0LnYxLkxpc3RNZW1iZXJzSAASKgoLZ2V0X2FjY291bnQYCSABKAsyEy5jaGF0LnYxLkdldEFjY291bnRIABImCglyZWFkX2ZpbGUYCiABKAsyES5jaGF0LnYxLlJlYWRGaWxlSAASJgoJdHlwaW5nX2luGAsgASgLMhEuY2hhdC52MS5UeXBpbmdJbkgAEi4KDWxpc3Rfc2V0dGluZ3MYDCABKAsyFS5jaGF0LnYxLkxpc3RTZXR0aW5nc0gAEiwKDGxpc3RfYmxvY2tlZBgOIAEoCzIULmNoYXQudjEuTGlzdEJsb2NrZWRIABIsCgxsaXN0X2NoYW5nZXMYDyABKAsyFC5jaGF0LnYxLkxpc3RDaGFuZ2VzSABCCAoGYWN0aW9uSgQIDRAOUhNsaXN0X2V4cGlyaW5nX2ZpbGVzIoABCgtMaXN0Q2hhbmdlcxIkCgVhZnRlchgBIAEoCzIVLmNoYXQudjEuQ2hhbmdlQ3Vyc29yEhEKCXBhZ2Vfc2l6ZRgCIAEoDRITCgt1bnJlYWRfb25seRgDIAEoCBIjCghyZWNlaXZlZBgEIAMoCzIRLmNoYXQudjEuUmVjZWl2ZWQiNAoIUmVjZWl2ZWQSFAoMY29udmVyc2F0aW9uGAEgASgEEhIKCm1lc3NhZ2VfaWQYAiABKAQiRgoMQ2hhbmdlQ3Vyc29yEhIKCm1lc3NhZ2VfaWQYASABKAQSEQoJbG9nX2luZGV4GAIgASgEEg8KB29yZGluYWwYAyABKA0iDQoLTGlzdEJsb2NrZWQiRgoMTGlzdEFjY291bnRzEg8KB3BhdHRlcm4YASABKAkSEQoJcGFnZV9zaXplGAIgASgNEhIKCnBhZ2VfdG9rZW4YAyABKAkiVgoMTGlzdE1lc3NhZ2VzEhMKC3VucmVhZF9vbmx5GAEgASgIEhEKCXBhZ2Vfc2l6ZRgCIAEoDRIQCghhZnRlcl9pZBgDIAEoBBIMCgRsYXN0GAQgASgIIggKBldob0FtSSIUCgZUeXBpbmcSCgoCdG8YASABKAkiSQoIQW5ub3VuY2USIwoIcHJlc2VuY2UYASABKA4yES5jaGF0LnYxLlByZXNlbmNlEgoKAnRvGAIgAygJEgwKBGFza3MYAyABKAgiXgoRTGlzdENvbnZlcnNhdGlvbnMSEQoJcGFnZV9zaXplGAEgASgNEhIKCnBhZ2VfdG9rZW4YAiABKAQSFAoMY29udmVyc2F0aW9uGAMgASgEEgwKBG5hbWUYBCABKAkiawoLTGlzdEhpc3RvcnkSFAoMY29udmVyc2F0aW9uGAEgASgEEhEKCWJlZm9yZV9pZBgCIAEoBBIQCghhZnRlcl9pZBgDIAEoBBIRCglwYWdlX3NpemUYBCABKA0SDgoGc2VhcmNoGAUgASgJIiMKC0xpc3RNZW1iZXJzEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIMCgpHZXRBY2NvdW50Ii4KCFJlYWRGaWxlEhIKCm1lc3NhZ2VfaWQYASABKAQSDgoGb2Zmc2V0GAIgASgEIiAKCFR5cGluZ0luEhQKDGNvbnZlcnNhdGlvbhgBIAEoBCIOCgxMaXN0U2V0dGluZ3MijgcKDENoYXRSZXNwb25zZRIjCgVlcnJvchgBIAEoCzISLmNoYXQudjEuQ2hhdEVycm9ySAASKQoKcmVnaXN0ZXJlZBgCIAEoCzITLmNoYXQudjEuUmVnaXN0ZXJlZEgAEiYKCWxvZ2dlZF9pbhgDIAEoCzIRLmNoYXQudjEuTG9nZ2VkSW5IABIoCgpsb2dnZWRfb3V0GAQgASgLMhIuY2hhdC52MS5Mb2dnZWRPdXRIABIdCgRzZW50GAUgASgLMg0uY2hhdC52MS5TZW50SAASJQoIbWVzc2FnZXMYBiABKAsyES5jaGF0LnYxLk1lc3NhZ2VzSAASIQoGbWFya2VkGAcgASgLMg8uY2hhdC52MS5NYXJrZWRIABIjCgdkZWxldGVkGAggASgLMhAuY2hhdC52MS5EZWxldGVkSAASMgoPYWNjb3VudF9kZWxldGVkGAkgASgLMhcuY2hhdC52MS5BY2NvdW50RGVsZXRlZEgAEiUKCGFjY291bnRzGAogASgLMhEuY2hhdC52MS5BY2NvdW50c0gAEiUKCG5vdGlmaWVkGAsgASgLMhEuY2hhdC52MS5Ob3RpZmllZEgAEiMKB3JlYWN0ZWQYDCABKAsyEC5jaGF0LnYxLlJlYWN0ZWRIABIhCgZlZGl0ZWQYDSABKAsyDy5jaGF0LnYxLkVkaXRlZEgAEh0KBGRvbmUYDiABKAsyDS5jaGF0LnYxLkRvbmVIABItCgxjb252ZXJzYXRpb24YDyABKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbkgAEi8KDWNvbnZlcnNhdGlvbnMYECABKAsyFi5jaGF0LnYxLkNvbnZlcnNhdGlvbnNIABIlCgh1cGxvYWRlZBgRIAEoCzIRLmNoYXQudjEuVXBsb2FkZWRIABIsCgxkZXZpY2VfYWRkZWQYEiABKAsyFC5jaGF0LnYxLkRldmljZUFkZGVkSAASMgoPYWNjb3VudF9kZXRhaWxzGBMgASgLMhcuY2hhdC52MS5BY2NvdW50RGV0YWlsc0gAEiYKCWZpbGVfZGF0YRgUIAEoCzIRLmNoYXQudjEuRmlsZURhdGFIABIlCghzZXR0aW5ncxgVIAEoCzIRLmNoYXQudjEuU2V0dGluZ3NIABIjCgdjaGFuZ2VzGBYgASgLMhAuY2hhdC52MS5DaGFuZ2VzSABCCAoGcmVzdWx0IkIKCUNoYXRFcnJvchIkCgRjb2RlGAEgASgOMhYuY2hhdC52MS5DaGF0RXJyb3JDb2RlEg8KB21lc3NhZ2UYAiABKAkiDAoKUmVnaXN0ZXJlZCJfCghMb2dnZWRJbhIPCgdhY2NvdW50GAEgASgJEg4KBnVucmVhZBgCIAEoBBIdChB1bnJlYWRfaW5fZ3JvdXBzGAMgASgESACIAQFCEwoRX3VucmVhZF9pbl9ncm91cHMinQEKB0NoYW5nZXMSIAoHY2hhbmdlcxgBIAMoCzIPLmNoYXQudjEuQ2hhbmdlEiwKDWNvbnZlcnNhdGlvbnMYAiADKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbhIjCgRuZXh0GAMgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3ISDAoEbW9yZRgEIAEoCBIPCgdoYXNfZ2FwGAUgASgIIsIBCgZDaGFuZ2USIQoEa2luZBgBIAEoDjITLmNoYXQudjEuQ2hhbmdlS2luZBIUCgxjb252ZXJzYXRpb24YAiABKAQSEgoKbWVzc2FnZV9pZBgDIAEoBBIhCgdtZXNzYWdlGAQgASgLMhAuY2hhdC52MS5NZXNzYWdlEg8KB2FjY291bnQYBSABKAkSEAoIcmVhY3Rpb24YBiABKAkSJQoGY3Vyc29yGAcgASgLMhUuY2hhdC52MS5DaGFuZ2VDdXJzb3IiCwoJTG9nZ2VkT3V0IlQKBFNlbnQSEgoKbWVzc2FnZV9pZBgBIAEoBBIRCglwdXNoZWRfdG8YAiABKA0SFAoMY29udmVyc2F0aW9uGAMgASgEEg8KB3RpbWVfdXMYBCABKAMiXQoITWVzc2FnZXMSIgoIbWVzc2FnZXMYASADKAsyEC5jaGF0LnYxLk1lc3NhZ2USDgoGdW5yZWFkGAIgASgEEgwKBG1vcmUYAyABKAgSDwoHbmV4dF9pZBgEIAEoBCLAAgoHTWVzc2FnZRIKCgJpZBgBIAEoBBIMCgRmcm9tGAIgASgJEhQKDGZyb21fZGVsZXRlZBgDIAEoCBIMCgR0ZXh0GAQgASgJEg8KB3RpbWVfdXMYBSABKAMSDgoGdW5yZWFkGAYgASgIEhAKCHJlYWN0aW9uGAcgASgJEhEKCWVkaXRlZF91cxgIIAEoAxIUCgxjb252ZXJzYXRpb24YCSABKAQSIAoIcmVwbHlfdG8YCiABKAsyDi5jaGF0LnYxLlF1b3RlEhsKBGZpbGUYCyABKAsyDS5jaGF0LnYxLkZpbGUSJAoJcmVhY3Rpb25zGAwgAygLMhEuY2hhdC52MS5SZWFjdGlvbhIQCghtZW50aW9ucxgNIAMoCRIkCgZub3RpY2UYDiABKAsyFC5jaGF0LnYxLkdyb3VwTm90aWNlIlMKC0dyb3VwTm90aWNlEiQKBmNoYW5nZRgBIAEoDjIULmNoYXQudjEuR3JvdXBDaGFuZ2USEAoIYWNjb3VudHMYAiADKAkSDAoEbmFtZRgDIAEoCSI3CgVRdW90ZRISCgptZXNzYWdlX2lkGAEgASgEEgwKBGZyb20YAiABKAkSDAoEdGV4dBgDIAEoCSJKCgRGaWxlEgwKBG5hbWUYASABKAkSEgoKbWVkaWFfdHlwZRgCIAEoCRINCgVieXRlcxgDIAEoBEoECAQQBVILaXNfZXhwaXJpbmciKgoIUmVhY3Rpb24SDAoEZnJvbRgBIAEoCRIQCghyZWFjdGlvbhgCIAEoCSIGCgREb25lItYBCgxDb252ZXJzYXRpb24SCgoCaWQYASABKAQSDAoEbmFtZRgCIAEoCRIQCghpc19ncm91cBgDIAEoCBISCgppc19kZWxldGVkGAQgASgIEg8KB21lbWJlcnMYBSABKA0SDQoFdG9waWMYBiABKAkSDgoGdW5yZWFkGAcgASgNEhIKCnJlYWRfdXBfdG8YCCABKAQSHgoEbGFzdBgJIAEoCzIQLmNoYXQudjEuTWVzc2FnZRIQCghtZW50aW9ucxgKIAEoDRIQCghpc19tdXRlZBgLIAEoCCJWCg1Db252ZXJzYXRpb25zEiwKDWNvbnZlcnNhdGlvbnMYASADKAsyFS5jaGF0LnYxLkNvbnZlcnNhdGlvbhIXCg9uZXh0X3BhZ2VfdG9rZW4YAiABKAQiGQoIVXBsb2FkZWQSDQoFYnl0ZXMYASABKAQiHwoLRGV2aWNlQWRkZWQSEAoIbG9naW5faWQYASABKAQirQIKDkFjY291bnREZXRhaWxzEg8KB2FjY291bnQYASABKAkSCgoCaWQYAiABKAQSGAoQaGFzX3JlY292ZXJ5X2tleRgDIAEoCBIiCgZsb2dpbnMYBCADKAsyEi5jaGF0LnYxLkxvZ2luSW5mbxIYChBtYWlsYm94X21lc3NhZ2VzGAUgASgEEhwKFG1haWxib3hfbWVzc2FnZXNfbWF4GAYgASgEEhIKCmZpbGVfYnl0ZXMYByABKAQSFgoOZmlsZV9ieXRlc19tYXgYCCABKAQSFgoOdGV4dF9ieXRlc19tYXgYCSABKAQSEwoLaXNfb3BlcmF0b3IYCiABKAgSFAoMd2ViX3B1c2hfa2V5GAsgASgMEhkKEXdlYl9wdXNoX2VuZHBvaW50GAwgASgJIi4KCFNldHRpbmdzEiIKCHNldHRpbmdzGAEgAygLMhAuY2hhdC52MS5TZXR0aW5nIkEKB1NldHRpbmcSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJEhEKBHVzZWQYAyABKARIAIgBAUIHCgVfdXNlZCJzCglMb2dpbkluZm8SCgoCaWQYASABKAQSDgoGZGV2aWNlGAIgASgJEhAKCHNpbmNlX3VzGAMgASgDEhUKDWxhc3RfbG9naW5fdXMYBCABKAMSEAoIc2Vzc2lvbnMYBSABKA0SDwoHaXNfdGhpcxgGIAEoCCInCghGaWxlRGF0YRIMCgRkYXRhGAEgASgMEg0KBWJ5dGVzGAIgASgEIiUKBk1hcmtlZBINCgVjb3VudBgBIAEoDRIMCgRtb3JlGAIgASgIIhgKB0RlbGV0ZWQSDQoFY291bnQYASABKA0iMgoOQWNjb3VudERlbGV0ZWQSEAoIbWVzc2FnZXMYASABKAQSDgoGdW5yZWFkGAIgASgEIkUKCEFjY291bnRzEhAKCGFjY291bnRzGAEgAygJEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCRIOCgZhZG1pbnMYAyADKAkiHAoITm90aWZpZWQSEAoIc2Vzc2lvbnMYASABKA0iHAoHUmVhY3RlZBIRCglwdXNoZWRfdG8YASABKA0iGwoGRWRpdGVkEhEKCXB1c2hlZF90bxgBIAEoDSLYAwoIQ2hhdFB1c2gSIwoHbWVzc2FnZRgBIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEjIKD2FjY291bnRfZGVsZXRlZBgCIAEoCzIXLmNoYXQudjEuQWNjb3VudERlbGV0ZWRIABInCgZ0eXBpbmcYAyABKAsyFS5jaGF0LnYxLlR5cGluZ05vdGljZUgAEisKCHByZXNlbmNlGAQgASgLMhcuY2hhdC52MS5QcmVzZW5jZU5vdGljZUgAEisKCHJlYWN0aW9uGAUgASgLMhcuY2hhdC52MS5SZWFjdGlvbk5vdGljZUgAEiIKBmVkaXRlZBgGIAEoCzIQLmNoYXQudjEuTWVzc2FnZUgAEigKCmxvZ2dlZF9vdXQYByABKAsyEi5jaGF0LnYxLkxvZ2dlZE91dEgAEiMKB3VwZGF0ZWQYCCABKAsyEC5jaGF0LnYxLk1lc3NhZ2VIABIhCgZ1bnNlbnQYCSABKAsyDy5jaGF0LnYxLlVuc2VudEgAEjwKFGNvbnZlcnNhdGlvbl9jaGFuZ2VkGAogASgLMhwuY2hhdC52MS5Db252ZXJzYXRpb25DaGFuZ2VkSAASEwoLcHJldmlvdXNfaWQYCyABKARCBwoFZXZlbnQiMgoGVW5zZW50EhQKDGNvbnZlcnNhdGlvbhgBIAEoBBISCgptZXNzYWdlX2lkGAIgASgEIisKE0NvbnZlcnNhdGlvbkNoYW5nZWQSFAoMY29udmVyc2F0aW9uGAEgASgEIkQKDlJlYWN0aW9uTm90aWNlEhIKCm1lc3NhZ2VfaWQYASABKAQSDAoEZnJvbRgCIAEoCRIQCghyZWFjdGlvbhgDIAEoCSIyCgxUeXBpbmdOb3RpY2USDAoEZnJvbRgBIAEoCRIUCgxjb252ZXJzYXRpb24YAiABKAQiVAoOUHJlc2VuY2VOb3RpY2USDwoHYWNjb3VudBgBIAEoCRIjCghwcmVzZW5jZRgCIAEoDjIRLmNoYXQudjEuUHJlc2VuY2USDAoEYXNrcxgDIAEoCCpKCghQcmVzZW5jZRIYChRQUkVTRU5DRV9VTlNQRUNJRklFRBAAEhEKDVBSRVNFTkNFX0hFUkUQARIRCg1QUkVTRU5DRV9HT05FEAIq5AQKDUNoYXRFcnJvckNvZGUSHwobQ0hBVF9FUlJPUl9DT0RFX1VOU1BFQ0lGSUVEEAASGwoXQ0hBVF9FUlJPUl9DT0RFX0lOVkFMSUQQARIiCh5DSEFUX0VSUk9SX0NPREVfQUNDT1VOVF9FWElTVFMQAhIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9BQ0NPVU5UEAMSIgoeQ0hBVF9FUlJPUl9DT0RFX1dST05HX1BBU1NXT1JEEAQSIQodQ0hBVF9FUlJPUl9DT0RFX05PVF9MT0dHRURfSU4QBRIlCiFDSEFUX0VSUk9SX0NPREVfQUxSRUFEWV9MT0dHRURfSU4QBhIgChxDSEFUX0VSUk9SX0NPREVfTUFJTEJPWF9GVUxMEAcSIQodQ0hBVF9FUlJPUl9DT0RFX0xJTUlUX1JFQUNIRUQQCBIiCh5DSEFUX0VSUk9SX0NPREVfVU5LTk9XTl9BQ1RJT04QCRIjCh9DSEFUX0VSUk9SX0NPREVfTk9fU1VDSF9NRVNTQUdFEAoSKAokQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfQ09OVkVSU0FUSU9OEAsSIAocQ0hBVF9FUlJPUl9DT0RFX05PX1NVQ0hfRklMRRAMEh0KGUNIQVRfRVJST1JfQ09ERV9OT1RfQURNSU4QDRIlCiFDSEFUX0VSUk9SX0NPREVfSU5WSVRBVElPTl9ORUVERUQQDhIbChdDSEFUX0VSUk9SX0NPREVfQkxPQ0tFRBAPEiEKHUNIQVRfRVJST1JfQ09ERV9OT19TVUNIX0xPR0lOEBAqvAEKCkNoYW5nZUtpbmQSGwoXQ0hBTkdFX0tJTkRfVU5TUEVDSUZJRUQQABITCg9DSEFOR0VfS0lORF9ORVcQARIWChJDSEFOR0VfS0lORF9FRElURUQQAhIXChNDSEFOR0VfS0lORF9SRUFDVEVEEAMSFwoTQ0hBTkdFX0tJTkRfREVMRVRFRBAEEhwKGENIQU5HRV9LSU5EX0NPTlZFUlNBVElPThAFEhQKEENIQU5HRV9LSU5EX0xFRlQQBirgAQoLR3JvdXBDaGFuZ2USHAoYR1JPVVBfQ0hBTkdFX1VOU1BFQ0lGSUVEEAASGAoUR1JPVVBfQ0hBTkdFX0NSRUFURUQQARIWChJHUk9VUF9DSEFOR0VfQURERUQQAhIYChRHUk9VUF9DSEFOR0VfUkVNT1ZFRBADEhUKEUdST1VQX0NIQU5HRV9MRUZUEAQSGAoUR1JPVVBfQ0hBTkdFX1JFTkFNRUQQBRIaChZHUk9VUF9DSEFOR0VfQVBQT0lOVEVEEAYSGgoWR1JPVVBfQ0hBTkdFX0RJU01JU1NFRBAHYgZwcm90bzM");
 
 /**
  * @generated from message chat.v1.ChatRequest
@@ -1060,6 +1060,11 @@ export type ListChanges = Message$1<"chat.v1.ListChanges"> & {
    * @generated from field: bool unread_only = 3;
    */
   unreadOnly: boolean;
+
+  /**
+   * @generated from field: repeated chat.v1.Received received = 4;
+   */
+  received: Received[];
 };
 
 /**
@@ -1068,6 +1073,28 @@ export type ListChanges = Message$1<"chat.v1.ListChanges"> & {
  */
 export const ListChangesSchema: GenMessage<ListChanges> = /*@__PURE__*/
   messageDesc(file_chat_v1_chat, 35);
+
+/**
+ * @generated from message chat.v1.Received
+ */
+export type Received = Message$1<"chat.v1.Received"> & {
+  /**
+   * @generated from field: uint64 conversation = 1;
+   */
+  conversation: bigint;
+
+  /**
+   * @generated from field: uint64 message_id = 2;
+   */
+  messageId: bigint;
+};
+
+/**
+ * Describes the message chat.v1.Received.
+ * Use `create(ReceivedSchema)` to create a new message.
+ */
+export const ReceivedSchema: GenMessage<Received> = /*@__PURE__*/
+  messageDesc(file_chat_v1_chat, 36);
 
 /**
  * @generated from message chat.v1.ChangeCursor
@@ -1094,7 +1121,7 @@ export type ChangeCursor = Message$1<"chat.v1.ChangeCursor"> & {
  * Use `create(ChangeCursorSchema)` to create a new message.
  */
 export const ChangeCursorSchema: GenMessage<ChangeCursor> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 36);
+  messageDesc(file_chat_v1_chat, 37);
 
 /**
  * @generated from message chat.v1.ListBlocked
@@ -1107,7 +1134,7 @@ export type ListBlocked = Message$1<"chat.v1.ListBlocked"> & {
  * Use `create(ListBlockedSchema)` to create a new message.
  */
 export const ListBlockedSchema: GenMessage<ListBlocked> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 37);
+  messageDesc(file_chat_v1_chat, 38);
 
 /**
  * @generated from message chat.v1.ListAccounts
@@ -1134,7 +1161,7 @@ export type ListAccounts = Message$1<"chat.v1.ListAccounts"> & {
  * Use `create(ListAccountsSchema)` to create a new message.
  */
 export const ListAccountsSchema: GenMessage<ListAccounts> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 38);
+  messageDesc(file_chat_v1_chat, 39);
 
 /**
  * @generated from message chat.v1.ListMessages
@@ -1166,7 +1193,7 @@ export type ListMessages = Message$1<"chat.v1.ListMessages"> & {
  * Use `create(ListMessagesSchema)` to create a new message.
  */
 export const ListMessagesSchema: GenMessage<ListMessages> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 39);
+  messageDesc(file_chat_v1_chat, 40);
 
 /**
  * @generated from message chat.v1.WhoAmI
@@ -1179,7 +1206,7 @@ export type WhoAmI = Message$1<"chat.v1.WhoAmI"> & {
  * Use `create(WhoAmISchema)` to create a new message.
  */
 export const WhoAmISchema: GenMessage<WhoAmI> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 40);
+  messageDesc(file_chat_v1_chat, 41);
 
 /**
  * @generated from message chat.v1.Typing
@@ -1196,7 +1223,7 @@ export type Typing = Message$1<"chat.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 41);
+  messageDesc(file_chat_v1_chat, 42);
 
 /**
  * @generated from message chat.v1.Announce
@@ -1223,7 +1250,7 @@ export type Announce = Message$1<"chat.v1.Announce"> & {
  * Use `create(AnnounceSchema)` to create a new message.
  */
 export const AnnounceSchema: GenMessage<Announce> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 42);
+  messageDesc(file_chat_v1_chat, 43);
 
 /**
  * @generated from message chat.v1.ListConversations
@@ -1255,7 +1282,7 @@ export type ListConversations = Message$1<"chat.v1.ListConversations"> & {
  * Use `create(ListConversationsSchema)` to create a new message.
  */
 export const ListConversationsSchema: GenMessage<ListConversations> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 43);
+  messageDesc(file_chat_v1_chat, 44);
 
 /**
  * @generated from message chat.v1.ListHistory
@@ -1292,7 +1319,7 @@ export type ListHistory = Message$1<"chat.v1.ListHistory"> & {
  * Use `create(ListHistorySchema)` to create a new message.
  */
 export const ListHistorySchema: GenMessage<ListHistory> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 44);
+  messageDesc(file_chat_v1_chat, 45);
 
 /**
  * @generated from message chat.v1.ListMembers
@@ -1309,7 +1336,7 @@ export type ListMembers = Message$1<"chat.v1.ListMembers"> & {
  * Use `create(ListMembersSchema)` to create a new message.
  */
 export const ListMembersSchema: GenMessage<ListMembers> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 45);
+  messageDesc(file_chat_v1_chat, 46);
 
 /**
  * @generated from message chat.v1.GetAccount
@@ -1322,7 +1349,7 @@ export type GetAccount = Message$1<"chat.v1.GetAccount"> & {
  * Use `create(GetAccountSchema)` to create a new message.
  */
 export const GetAccountSchema: GenMessage<GetAccount> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 46);
+  messageDesc(file_chat_v1_chat, 47);
 
 /**
  * @generated from message chat.v1.ReadFile
@@ -1344,7 +1371,7 @@ export type ReadFile = Message$1<"chat.v1.ReadFile"> & {
  * Use `create(ReadFileSchema)` to create a new message.
  */
 export const ReadFileSchema: GenMessage<ReadFile> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 47);
+  messageDesc(file_chat_v1_chat, 48);
 
 /**
  * @generated from message chat.v1.TypingIn
@@ -1361,7 +1388,7 @@ export type TypingIn = Message$1<"chat.v1.TypingIn"> & {
  * Use `create(TypingInSchema)` to create a new message.
  */
 export const TypingInSchema: GenMessage<TypingIn> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 48);
+  messageDesc(file_chat_v1_chat, 49);
 
 /**
  * @generated from message chat.v1.ListSettings
@@ -1374,7 +1401,7 @@ export type ListSettings = Message$1<"chat.v1.ListSettings"> & {
  * Use `create(ListSettingsSchema)` to create a new message.
  */
 export const ListSettingsSchema: GenMessage<ListSettings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 49);
+  messageDesc(file_chat_v1_chat, 50);
 
 /**
  * @generated from message chat.v1.ChatResponse
@@ -1523,7 +1550,7 @@ export type ChatResponse = Message$1<"chat.v1.ChatResponse"> & {
  * Use `create(ChatResponseSchema)` to create a new message.
  */
 export const ChatResponseSchema: GenMessage<ChatResponse> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 50);
+  messageDesc(file_chat_v1_chat, 51);
 
 /**
  * @generated from message chat.v1.ChatError
@@ -1545,7 +1572,7 @@ export type ChatError = Message$1<"chat.v1.ChatError"> & {
  * Use `create(ChatErrorSchema)` to create a new message.
  */
 export const ChatErrorSchema: GenMessage<ChatError> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 51);
+  messageDesc(file_chat_v1_chat, 52);
 
 /**
  * @generated from message chat.v1.Registered
@@ -1558,7 +1585,7 @@ export type Registered = Message$1<"chat.v1.Registered"> & {
  * Use `create(RegisteredSchema)` to create a new message.
  */
 export const RegisteredSchema: GenMessage<Registered> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 52);
+  messageDesc(file_chat_v1_chat, 53);
 
 /**
  * @generated from message chat.v1.LoggedIn
@@ -1585,7 +1612,7 @@ export type LoggedIn = Message$1<"chat.v1.LoggedIn"> & {
  * Use `create(LoggedInSchema)` to create a new message.
  */
 export const LoggedInSchema: GenMessage<LoggedIn> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 53);
+  messageDesc(file_chat_v1_chat, 54);
 
 /**
  * @generated from message chat.v1.Changes
@@ -1622,7 +1649,7 @@ export type Changes = Message$1<"chat.v1.Changes"> & {
  * Use `create(ChangesSchema)` to create a new message.
  */
 export const ChangesSchema: GenMessage<Changes> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 54);
+  messageDesc(file_chat_v1_chat, 55);
 
 /**
  * @generated from message chat.v1.Change
@@ -1669,7 +1696,7 @@ export type Change = Message$1<"chat.v1.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 55);
+  messageDesc(file_chat_v1_chat, 56);
 
 /**
  * @generated from message chat.v1.LoggedOut
@@ -1682,7 +1709,7 @@ export type LoggedOut = Message$1<"chat.v1.LoggedOut"> & {
  * Use `create(LoggedOutSchema)` to create a new message.
  */
 export const LoggedOutSchema: GenMessage<LoggedOut> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 56);
+  messageDesc(file_chat_v1_chat, 57);
 
 /**
  * @generated from message chat.v1.Sent
@@ -1714,7 +1741,7 @@ export type Sent = Message$1<"chat.v1.Sent"> & {
  * Use `create(SentSchema)` to create a new message.
  */
 export const SentSchema: GenMessage<Sent> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 57);
+  messageDesc(file_chat_v1_chat, 58);
 
 /**
  * @generated from message chat.v1.Messages
@@ -1746,7 +1773,7 @@ export type Messages = Message$1<"chat.v1.Messages"> & {
  * Use `create(MessagesSchema)` to create a new message.
  */
 export const MessagesSchema: GenMessage<Messages> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 58);
+  messageDesc(file_chat_v1_chat, 59);
 
 /**
  * @generated from message chat.v1.Message
@@ -1828,7 +1855,7 @@ export type Message = Message$1<"chat.v1.Message"> & {
  * Use `create(MessageSchema)` to create a new message.
  */
 export const MessageSchema: GenMessage<Message> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 59);
+  messageDesc(file_chat_v1_chat, 60);
 
 /**
  * @generated from message chat.v1.GroupNotice
@@ -1855,7 +1882,7 @@ export type GroupNotice = Message$1<"chat.v1.GroupNotice"> & {
  * Use `create(GroupNoticeSchema)` to create a new message.
  */
 export const GroupNoticeSchema: GenMessage<GroupNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 60);
+  messageDesc(file_chat_v1_chat, 61);
 
 /**
  * @generated from message chat.v1.Quote
@@ -1882,7 +1909,7 @@ export type Quote = Message$1<"chat.v1.Quote"> & {
  * Use `create(QuoteSchema)` to create a new message.
  */
 export const QuoteSchema: GenMessage<Quote> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 61);
+  messageDesc(file_chat_v1_chat, 62);
 
 /**
  * @generated from message chat.v1.File
@@ -1909,7 +1936,7 @@ export type File = Message$1<"chat.v1.File"> & {
  * Use `create(FileSchema)` to create a new message.
  */
 export const FileSchema: GenMessage<File> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 62);
+  messageDesc(file_chat_v1_chat, 63);
 
 /**
  * @generated from message chat.v1.Reaction
@@ -1931,7 +1958,7 @@ export type Reaction = Message$1<"chat.v1.Reaction"> & {
  * Use `create(ReactionSchema)` to create a new message.
  */
 export const ReactionSchema: GenMessage<Reaction> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 63);
+  messageDesc(file_chat_v1_chat, 64);
 
 /**
  * @generated from message chat.v1.Done
@@ -1944,7 +1971,7 @@ export type Done = Message$1<"chat.v1.Done"> & {
  * Use `create(DoneSchema)` to create a new message.
  */
 export const DoneSchema: GenMessage<Done> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 64);
+  messageDesc(file_chat_v1_chat, 65);
 
 /**
  * @generated from message chat.v1.Conversation
@@ -2011,7 +2038,7 @@ export type Conversation = Message$1<"chat.v1.Conversation"> & {
  * Use `create(ConversationSchema)` to create a new message.
  */
 export const ConversationSchema: GenMessage<Conversation> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 65);
+  messageDesc(file_chat_v1_chat, 66);
 
 /**
  * @generated from message chat.v1.Conversations
@@ -2033,7 +2060,7 @@ export type Conversations = Message$1<"chat.v1.Conversations"> & {
  * Use `create(ConversationsSchema)` to create a new message.
  */
 export const ConversationsSchema: GenMessage<Conversations> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 66);
+  messageDesc(file_chat_v1_chat, 67);
 
 /**
  * @generated from message chat.v1.Uploaded
@@ -2050,7 +2077,7 @@ export type Uploaded = Message$1<"chat.v1.Uploaded"> & {
  * Use `create(UploadedSchema)` to create a new message.
  */
 export const UploadedSchema: GenMessage<Uploaded> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 67);
+  messageDesc(file_chat_v1_chat, 68);
 
 /**
  * @generated from message chat.v1.DeviceAdded
@@ -2067,7 +2094,7 @@ export type DeviceAdded = Message$1<"chat.v1.DeviceAdded"> & {
  * Use `create(DeviceAddedSchema)` to create a new message.
  */
 export const DeviceAddedSchema: GenMessage<DeviceAdded> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 68);
+  messageDesc(file_chat_v1_chat, 69);
 
 /**
  * @generated from message chat.v1.AccountDetails
@@ -2139,7 +2166,7 @@ export type AccountDetails = Message$1<"chat.v1.AccountDetails"> & {
  * Use `create(AccountDetailsSchema)` to create a new message.
  */
 export const AccountDetailsSchema: GenMessage<AccountDetails> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 69);
+  messageDesc(file_chat_v1_chat, 70);
 
 /**
  * @generated from message chat.v1.Settings
@@ -2156,7 +2183,7 @@ export type Settings = Message$1<"chat.v1.Settings"> & {
  * Use `create(SettingsSchema)` to create a new message.
  */
 export const SettingsSchema: GenMessage<Settings> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 70);
+  messageDesc(file_chat_v1_chat, 71);
 
 /**
  * @generated from message chat.v1.Setting
@@ -2183,7 +2210,7 @@ export type Setting = Message$1<"chat.v1.Setting"> & {
  * Use `create(SettingSchema)` to create a new message.
  */
 export const SettingSchema: GenMessage<Setting> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 71);
+  messageDesc(file_chat_v1_chat, 72);
 
 /**
  * @generated from message chat.v1.LoginInfo
@@ -2225,7 +2252,7 @@ export type LoginInfo = Message$1<"chat.v1.LoginInfo"> & {
  * Use `create(LoginInfoSchema)` to create a new message.
  */
 export const LoginInfoSchema: GenMessage<LoginInfo> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 72);
+  messageDesc(file_chat_v1_chat, 73);
 
 /**
  * @generated from message chat.v1.FileData
@@ -2247,7 +2274,7 @@ export type FileData = Message$1<"chat.v1.FileData"> & {
  * Use `create(FileDataSchema)` to create a new message.
  */
 export const FileDataSchema: GenMessage<FileData> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 73);
+  messageDesc(file_chat_v1_chat, 74);
 
 /**
  * @generated from message chat.v1.Marked
@@ -2269,7 +2296,7 @@ export type Marked = Message$1<"chat.v1.Marked"> & {
  * Use `create(MarkedSchema)` to create a new message.
  */
 export const MarkedSchema: GenMessage<Marked> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 74);
+  messageDesc(file_chat_v1_chat, 75);
 
 /**
  * @generated from message chat.v1.Deleted
@@ -2286,7 +2313,7 @@ export type Deleted = Message$1<"chat.v1.Deleted"> & {
  * Use `create(DeletedSchema)` to create a new message.
  */
 export const DeletedSchema: GenMessage<Deleted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 75);
+  messageDesc(file_chat_v1_chat, 76);
 
 /**
  * @generated from message chat.v1.AccountDeleted
@@ -2308,7 +2335,7 @@ export type AccountDeleted = Message$1<"chat.v1.AccountDeleted"> & {
  * Use `create(AccountDeletedSchema)` to create a new message.
  */
 export const AccountDeletedSchema: GenMessage<AccountDeleted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 76);
+  messageDesc(file_chat_v1_chat, 77);
 
 /**
  * @generated from message chat.v1.Accounts
@@ -2335,7 +2362,7 @@ export type Accounts = Message$1<"chat.v1.Accounts"> & {
  * Use `create(AccountsSchema)` to create a new message.
  */
 export const AccountsSchema: GenMessage<Accounts> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 77);
+  messageDesc(file_chat_v1_chat, 78);
 
 /**
  * @generated from message chat.v1.Notified
@@ -2352,7 +2379,7 @@ export type Notified = Message$1<"chat.v1.Notified"> & {
  * Use `create(NotifiedSchema)` to create a new message.
  */
 export const NotifiedSchema: GenMessage<Notified> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 78);
+  messageDesc(file_chat_v1_chat, 79);
 
 /**
  * @generated from message chat.v1.Reacted
@@ -2369,7 +2396,7 @@ export type Reacted = Message$1<"chat.v1.Reacted"> & {
  * Use `create(ReactedSchema)` to create a new message.
  */
 export const ReactedSchema: GenMessage<Reacted> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 79);
+  messageDesc(file_chat_v1_chat, 80);
 
 /**
  * @generated from message chat.v1.Edited
@@ -2386,7 +2413,7 @@ export type Edited = Message$1<"chat.v1.Edited"> & {
  * Use `create(EditedSchema)` to create a new message.
  */
 export const EditedSchema: GenMessage<Edited> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 80);
+  messageDesc(file_chat_v1_chat, 81);
 
 /**
  * @generated from message chat.v1.ChatPush
@@ -2456,6 +2483,11 @@ export type ChatPush = Message$1<"chat.v1.ChatPush"> & {
     value: ConversationChanged;
     case: "conversationChanged";
   } | { case: undefined; value?: undefined };
+
+  /**
+   * @generated from field: uint64 previous_id = 11;
+   */
+  previousId: bigint;
 };
 
 /**
@@ -2463,7 +2495,7 @@ export type ChatPush = Message$1<"chat.v1.ChatPush"> & {
  * Use `create(ChatPushSchema)` to create a new message.
  */
 export const ChatPushSchema: GenMessage<ChatPush> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 81);
+  messageDesc(file_chat_v1_chat, 82);
 
 /**
  * @generated from message chat.v1.Unsent
@@ -2485,7 +2517,7 @@ export type Unsent = Message$1<"chat.v1.Unsent"> & {
  * Use `create(UnsentSchema)` to create a new message.
  */
 export const UnsentSchema: GenMessage<Unsent> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 82);
+  messageDesc(file_chat_v1_chat, 83);
 
 /**
  * @generated from message chat.v1.ConversationChanged
@@ -2502,7 +2534,7 @@ export type ConversationChanged = Message$1<"chat.v1.ConversationChanged"> & {
  * Use `create(ConversationChangedSchema)` to create a new message.
  */
 export const ConversationChangedSchema: GenMessage<ConversationChanged> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 83);
+  messageDesc(file_chat_v1_chat, 84);
 
 /**
  * @generated from message chat.v1.ReactionNotice
@@ -2529,7 +2561,7 @@ export type ReactionNotice = Message$1<"chat.v1.ReactionNotice"> & {
  * Use `create(ReactionNoticeSchema)` to create a new message.
  */
 export const ReactionNoticeSchema: GenMessage<ReactionNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 84);
+  messageDesc(file_chat_v1_chat, 85);
 
 /**
  * @generated from message chat.v1.TypingNotice
@@ -2551,7 +2583,7 @@ export type TypingNotice = Message$1<"chat.v1.TypingNotice"> & {
  * Use `create(TypingNoticeSchema)` to create a new message.
  */
 export const TypingNoticeSchema: GenMessage<TypingNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 85);
+  messageDesc(file_chat_v1_chat, 86);
 
 /**
  * @generated from message chat.v1.PresenceNotice
@@ -2578,7 +2610,7 @@ export type PresenceNotice = Message$1<"chat.v1.PresenceNotice"> & {
  * Use `create(PresenceNoticeSchema)` to create a new message.
  */
 export const PresenceNoticeSchema: GenMessage<PresenceNotice> = /*@__PURE__*/
-  messageDesc(file_chat_v1_chat, 86);
+  messageDesc(file_chat_v1_chat, 87);
 
 /**
  * @generated from enum chat.v1.Presence
