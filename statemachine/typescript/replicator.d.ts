@@ -94,6 +94,8 @@ declare module "replicator" {
     all(): Row[];
     all<T>(row: Type<T>): T[];
     all<F extends Fields>(row: F): Shape<F>[];
+    /** Returns the rows of `all(row)` as the text of a JSON array. This is faster than encoding them, as it makes no objects. */
+    json(row: Type<unknown> | Fields): string;
     /** Returns each row as an array of its columns, which may have equal names. Stops after `limit` rows. */
     arrays(limit?: number): SqlValue[][];
     /** Returns the first row, and throws if there is none. */

@@ -15,6 +15,7 @@ static inline void note_call(JSValue function);
 static void note_match(JSContext *ctx, JSValue text, uint8_t **captures, int count);
 static char *note_source(struct JSParseState *s, const uint8_t *start, size_t length);
 static JSValue read_source(JSContext *ctx, struct JSFunctionBytecode *function);
+static JSValue stringify(JSContext *ctx, JSValueConst value, JSValueConst replacer, JSValueConst space);
 
 // src/loader.rs
 bool engine_is_loading(void);
@@ -25,6 +26,7 @@ int engine_source_line(size_t offset, int line);
 #include "collector.c"
 #include "effects.c"
 #include "function-text.c"
+#include "json.c"
 #include "last-match.c"
 #include "variables.c"
 

@@ -12,7 +12,7 @@ export const harmless = [
   refuse,
   Refusal,
   ...pick(engine, "sql sqlList sqlJson sqlUnsafe user visitor caller findAccount"),
-  ...pick(sql``, "one first all arrays run"),
+  ...pick(sql``, "one first all arrays json run"),
   Function.prototype[Symbol.hasInstance],
   Date.now,
   ...pick(Math, "abs ceil floor max min round"),

@@ -1,4 +1,4 @@
-//! Converts SQL rows to JavaScript values.
+//! Converts SQL rows to JavaScript values, or to JSON.
 
 use std::rc::Rc;
 
@@ -7,8 +7,9 @@ use service::sql::{self, RowUse, rusqlite::types::ValueRef};
 
 use crate::{
     decode::Decoder,
-    js::{Key, SAFE_INTEGER_MAX, Value},
-    types::{Path, Type},
+    encode::Typed,
+    js::{Key, Kind, SAFE_INTEGER_MAX, Value, safe_integer},
+    types::{Path, Type, has_allowed_length},
 };
 
 /// Reads the rows of one execution of a statement.
@@ -84,6 +85,69 @@ impl RowReader {
             Self::Column(kind) => typed(kind, row(0), Path::Root("the column")),
             Self::Unfit(why) => Err(why.clone()),
         }
+    }
+
+    /// Appends the JSON of what [`Self::read`] would return, without making an object. The reader must have a row type.
+    pub(crate) fn write_json<'a>(&self, row: impl Fn(usize) -> ValueRef<'a>, json: &mut Vec<u8>) -> Result<(), String> {
+        let (object, columns) = match self {
+            Self::Fields(kind, columns) if let Type::Object(object) = &**kind => (object, columns),
+            Self::Column(kind) => return JsonCell::new(kind, row(0), Path::Root("the column"))?.write(json),
+            Self::Unfit(why) => return Err(why.clone()),
+            Self::Fields(..) | Self::Untyped(_) => unreachable!("the reader has a row type"),
+        };
+        json.push(b'{');
+        let (root, start) = (Path::Root("row"), json.len());
+        for (field, column) in object.fields.iter().zip(columns) {
+            let Some(at) = column else { continue };
+            let cell = JsonCell::new(&field.kind, row(*at), Path::Field(&root, &field.name))?;
+            if !cell.is_undefined() {
+                json.extend((json.len() > start).then_some(b','));
+                JsonCell::Text(&field.name).write(json)?;
+                json.push(b':');
+                cell.write(json)?;
+            }
+        }
+        json.push(b'}');
+        Ok(())
+    }
+}
+
+/// A column's value that fits its type. The most frequent values bypass JavaScript.
+enum JsonCell<'a> {
+    Integer(i64),
+    Text(&'a str),
+    Other(&'a Type, Value),
+}
+
+impl<'a> JsonCell<'a> {
+    fn new(kind: &'a Type, column: ValueRef<'a>, path: Path<'_>) -> Result<Self, String> {
+        Ok(match (kind.required(), column) {
+            (Type::Int(limits), ValueRef::Integer(integer))
+                if safe_integer(integer as f64).is_some() && limits.contains(&(integer as f64)) =>
+            {
+                Self::Integer(integer)
+            }
+            (Type::String(limits), ValueRef::Text(bytes))
+                if let Ok(text) = str::from_utf8(bytes)
+                    && has_allowed_length(text, limits) =>
+            {
+                Self::Text(text)
+            }
+            _ => Self::Other(kind, typed(kind, column, path)?),
+        })
+    }
+
+    fn is_undefined(&self) -> bool {
+        matches!(self, Self::Other(_, value) if value.kind() == Kind::Undefined)
+    }
+
+    fn write(&self, json: &mut Vec<u8>) -> Result<(), String> {
+        let written = match self {
+            Self::Integer(integer) => serde_json::to_writer(json, integer),
+            Self::Text(text) => serde_json::to_writer(json, text),
+            Self::Other(kind, value) => serde_json::to_writer(json, &Typed::new(kind, value, "the column")),
+        };
+        written.map_err(|error| error.to_string())
     }
 }
 

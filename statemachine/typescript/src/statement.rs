@@ -41,6 +41,7 @@ pub(crate) fn install(native: &Value) {
     add_functions(native, &[(c"describeSql", describe)]);
     let prototype = CLASS.with(|class| class.register(c"Sql"));
     add_functions(&prototype, &[(c"run", run), (c"all", all), (c"one", one), (c"first", first), (c"arrays", arrays)]);
+    add_functions(&prototype, &[(c"json", rows_as_json)]);
 }
 
 /// Returns the text of a write statement that the current call has built but never executed, and clears the list.
@@ -301,6 +302,22 @@ fn run(arguments: &Arguments<'_>) -> Result<Value> {
 
 fn all(arguments: &Arguments<'_>) -> Result<Value> {
     read_rows(arguments, usize::MAX).map(Value::array)
+}
+
+/// Implements `json(rowType)`.
+fn rows_as_json(arguments: &Arguments<'_>) -> Result<Value> {
+    if arguments.get(0).is_nullish() {
+        return Err(Thrown::type_error(".json() needs the type of a row, as in .json(Order)"));
+    }
+    let (kind, mut reader, mut json) = (Type::of(arguments.get(0))?, None, Vec::from(*b"["));
+    execute(arguments.this, usize::MAX, |row| {
+        json.extend(reader.is_some().then_some(b','));
+        let create =
+            || RowReader::new(Some(&kind), row.as_ref().column_count(), || row.as_ref().column_names().collect());
+        reader.get_or_insert_with(create).write_json(|at| row.get_ref_unwrap(at), &mut json).map(|()| Value::UNDEFINED)
+    })?;
+    json.push(b']');
+    Ok(str::from_utf8(&json).expect("JSON is UTF-8").into())
 }
 
 fn arrays(arguments: &Arguments<'_>) -> Result<Value> {

@@ -205,6 +205,19 @@ fn out_of_fuel_names_the_line_and_the_statement() {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn rows_as_json_equal_the_json_of_rows_as_objects() {
+    scenario(async |s| {
+        let app = Folder::new(s, "rows").await?;
+        app.copy_in("rows").await?;
+        app.check_types().await?;
+        let tested = app.run("test").await?.exits(0)?.stdout;
+        ensure!(tested.ends_with("2 passed, 0 failed\n"), "{tested}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn tests_control_users_time_fetches_and_webhooks() {
     scenario(async |s| {
         let app = Folder::new(s, "desk").await?;

@@ -41,7 +41,7 @@ impl<'a> Statements<'a> {
         let rows = match (property_of(callee)?, call.args.first()) {
             ("run", _) => RowUse::Unknown,
             ("all" | "one" | "first", None) => RowUse::AllColumns,
-            ("all" | "one" | "first", Some(kind)) => {
+            ("all" | "one" | "first" | "json", Some(kind)) => {
                 let name = kind.expr.as_ident().map(Ident::to_id);
                 let constant = self.constants.iter().find(|(known, _)| Some(known) == name.as_ref());
                 let known = constant.map(|(_, fields)| fields.clone()).or_else(|| fields(&kind.expr));

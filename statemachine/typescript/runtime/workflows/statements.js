@@ -3,6 +3,7 @@
 // A statement is known by its verb and its first table, as a migration may force its text to change. The recorded rows
 // are read with the declared type. Rows without a type can't be checked, so their statement must stay as it is.
 
+import { t } from "../types.js";
 import { current } from "./execution.js";
 import { findFormer, textOf } from "./migrated.js";
 import { native } from "./native.js";
@@ -82,4 +83,9 @@ export function journalStatements() {
       return result;
     };
   }
+  const { json } = prototype;
+  /** @type {(this: { all(type: Type): unknown[] }, type?: Type) => string} */
+  prototype.json = function (type) {
+    return current && type ? t.list(type).stringify(this.all(type)) : json.call(this, type);
+  };
 }

@@ -5,6 +5,7 @@ import { Level, PREFIX, Role } from "./library";
 import most = library.most;
 
 export * from "./classes";
+export * from "./json";
 
 enum Status { OPEN = "OPEN", CLOSED = "CLOSED", DEFAULT = OPEN, JOINED = `${OPEN}-` + CLOSED }
 enum Staff { Helper = Role.Agent, Prefixed = PREFIX + library.Role.Customer, Again = Helper }
