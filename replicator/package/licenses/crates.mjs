@@ -19,6 +19,7 @@ const WITH_C = [
   "libsqlite3-sys",
   "ring",
   "rquickjs-sys",
+  "signal-hook",
   "wasmtime",
   "wasmtime-internal-fiber",
 ];

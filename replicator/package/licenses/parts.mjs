@@ -68,6 +68,8 @@ export function bundled(list) {
   return sections.flatMap(([, name, license = "MIT OR Apache-2.0", body]) => {
     const shipped = body.replace(/^```.*/gm, "").trim();
     const texts = shipped ? [shipped] : textsInHeaders(name);
+    // Its licence file has only the short notice that refers to the Apache licence.
+    if (name === "idb-keyval") texts.push(read("LICENSE-APACHE"));
     checkTexts(name, license, texts);
     return texts.map((text) => ({ part: `${name}, from npm`, text }));
   });
