@@ -222,8 +222,8 @@ impl Account {
                 self.execute_unsaved(request).await?;
             }
             self.login.unmarked.clear();
+            self.save(false)?;
         }
-        self.save(false)?;
         if !self.login.unmarked.is_empty() {
             bail!("an earlier command of this login may or may not have been done; repeat that first");
         }
@@ -246,12 +246,11 @@ impl Account {
         }
         if self.add_marks(lineage, shown, cursor).await? {
             self.marks_due = due;
-            self.save(false)?;
         }
         Ok(())
     }
 
-    /// Locks the login, and adds the arguments of [`Account::mark`] to it. Returns false, without adding them, if the
+    /// Locks the login, and saves the arguments of [`Account::mark`] with it. Returns false, without saving them, if the
     /// cluster was restored since `lineage`, as the ids may belong to other messages now.
     async fn add_marks(&mut self, lineage: Lineage, shown: Vec<(u64, u64)>, cursor: Option<Cursor>) -> Result<bool> {
         self.lock().await?;
@@ -260,6 +259,7 @@ impl Account {
         }
         self.login.unmarked.extend(shown);
         self.login.set_cursor(cursor.or(self.login.cursor()));
+        self.save(false)?;
         Ok(true)
     }
 

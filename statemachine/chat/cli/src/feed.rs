@@ -162,6 +162,7 @@ impl Feed {
             conversations: None,
             subscription: None,
             taken: Vec::new(),
+            received_before_taken: Vec::new(),
             queries: first.into_iter().collect(),
             requested,
             due: None,
@@ -200,6 +201,8 @@ struct Follower {
     subscription: Option<Subscription>,
     /// The messages that were taken from events, and aren't delivered yet. `list` is past them.
     taken: Vec<chat::Change>,
+    /// What `list.received` was before the messages in `taken`.
+    received_before_taken: Vec<chat::Received>,
     /// The position of the last event, after which a new subscription continues.
     pushed_up_to: Option<Cursor>,
     queries: VecDeque<Query>,
@@ -244,6 +247,10 @@ impl Follower {
                     self.take(message, previous_id);
                 }
                 Ok(Some(_)) => self.due = None, // Also for an unknown event of a newer module.
+                // A later event may have edited or deleted the taken messages, so the page that is due lists them instead.
+                Ok(None) if !self.taken.is_empty() && self.due.is_none() => {
+                    (self.taken, self.list.received) = (Vec::new(), mem::take(&mut self.received_before_taken));
+                }
                 Ok(None) if !self.taken.is_empty() => return Ok(self.deliver_taken()),
                 Ok(None) => match self.read_page().await {
                     Err(error)
@@ -266,6 +273,9 @@ impl Follower {
         let is_current = self.due.is_some_and(|due| Instant::now() < due);
         let conversation = self.conversations.as_ref().and_then(|known| known.get(&message.conversation));
         let Some(conversation) = conversation.filter(|_| is_current) else { return self.due = None };
+        if self.taken.is_empty() {
+            self.received_before_taken.clone_from(&self.list.received);
+        }
         match position::take(&mut self.list, message.conversation, message.id, previous_id) {
             Fit::Delivered => {}
             Fit::Taken => {

@@ -12,10 +12,10 @@ use replicator_proto::chat::v1::{self as chat, ChangeKind, chat_push::Event};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    account::Account,
+    account::{Account, MARK_INTERVAL},
     args::Global,
     conversation::Conversation,
-    failure::{message, usage},
+    failure::{last_attempt_message, needs_login, usage},
     feed::{Feed, Reader, Request, Update, unread_after},
     interrupt::Interrupt,
     output::{self, note, print, visible},
@@ -33,9 +33,10 @@ pub(super) async fn listen(global: &Global, count: Option<u64>, limit: Option<Du
     let _alive = account.session.keep_alive_in_background();
     let feed = Feed::start(&account, None, unread_after(0, account.login.cursor()), Reader::Lines);
     let mut interrupt = Interrupt::catch()?;
-    let mut listener = Listener { lineage: account.session.lineage(), account, feed, count, shown: 0 };
+    let mut listener =
+        Listener { lineage: account.session.lineage(), account, feed, count, shown: 0, has_mark_failed: false };
     let followed = listener.follow(Instant::now() + limit.unwrap_or(NO_TIMEOUT), &mut interrupt).await;
-    if listener.account.marks_due.is_some() {
+    if !listener.account.login.unmarked.is_empty() {
         listener.mark(Vec::new(), None, Urgency::Now).await;
     }
     interrupt.obey();
@@ -55,6 +56,8 @@ struct Listener {
     count: Option<u64>,
     /// The number of new messages that were printed.
     shown: u64,
+    /// Whether the user was told that the last marks have failed.
+    has_mark_failed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,7 +94,7 @@ impl Listener {
                     // loading it.
                     let _lock = self.account.store.lock(&self.account.name).await?;
                     self.account.store.forget(&self.account.name)?;
-                    self.account.marks_due = None;
+                    self.account.login.unmarked.clear();
                     note(format, &format!("the account {name} was deleted"));
                     break;
                 }
@@ -133,10 +136,9 @@ impl Listener {
         Ok(())
     }
 
-    /// Marks the messages `shown` as read, and saves the feed's `cursor`. Tells the user of a failure.
+    /// Marks the messages `shown` as read, and saves the feed's `cursor`. A failure is retried.
     async fn mark(&mut self, shown: Vec<(u64, u64)>, cursor: Option<Cursor>, urgency: Urgency) {
         let account = &mut self.account;
-        let has_news = !shown.is_empty() || urgency == Urgency::Now;
         account.marks_due = None;
         let marked = async {
             account.lock().await?;
@@ -148,11 +150,18 @@ impl Listener {
             anyhow::Ok(first..account.session.next_sequence())
         };
         match marked.await {
-            Ok(used) => self.feed.request(Request::Marked(used)),
-            Err(error) if has_news => {
-                note(account.global.output, &format!("a message shown isn't marked read yet: {}", message(&error)));
+            Ok(used) => {
+                self.feed.request(Request::Marked(used));
+                self.has_mark_failed &= account.marks_due.is_some();
             }
-            Err(_) => {} // If the login has ended, the feed says so.
+            Err(error) if needs_login(&error) => {} // The feed says so.
+            Err(error) => {
+                account.marks_due = Some(Instant::now() + MARK_INTERVAL);
+                if !std::mem::replace(&mut self.has_mark_failed, true) {
+                    let why = last_attempt_message(&error);
+                    note(account.global.output, &format!("a message shown isn't marked read yet: {why}"));
+                }
+            }
         }
         account.unlock();
     }

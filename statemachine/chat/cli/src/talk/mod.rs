@@ -53,7 +53,7 @@ use self::{
     contacts::{Contacts, Notices},
     unread::Unread,
     view::View,
-    worker::{Job, Worker},
+    worker::{Job, JobResult, Worker},
 };
 use crate::{
     account::{Account, PAGE},
@@ -62,6 +62,7 @@ use crate::{
     failure::{not_logged_in, usage},
     feed::{Feed, Reader, unread_after},
     inbox,
+    interrupt::{GRACE, Interrupt},
     keys::Keys,
     output::{BOLD, visible},
 };
@@ -97,6 +98,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     let live = Connection::start(&account, last, next.clone(), &view);
     // A process that was killed may have left marks.
     let marks_due = (!account.login.unmarked.is_empty() && !account.login.unresolved).then(Instant::now);
+    // A terminal handles its signals itself, as it must leave raw mode.
+    let mut interrupt = (!view.is_terminal()).then(Interrupt::catch).transpose()?;
     let (jobs, mut done) = Worker::start(account, global);
     let mut talk = Talk {
         live,
@@ -137,6 +140,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         let taken = tokio::select! {
             // Events are shown before the next line is read, as that line may be `/quit`.
             biased;
+            Some(()) = async { interrupt.as_mut()?.wait().await.into() } => break,
             Some(polled) = talk.live.polled.recv() => match polled {
                 Ok(node) => talk.note_node(&node),
                 Err(why) => talk.note_lost_connection(&why),
@@ -151,6 +155,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         }
         talk.advance();
     }
+    let _ = tokio::time::timeout(GRACE, talk.send_last_marks(&mut done)).await; // Otherwise they stay with the login.
+    interrupt.into_iter().for_each(Interrupt::obey);
     talk.finish().await
 }
 
@@ -342,6 +348,18 @@ impl Talk {
             self.marking = true;
             let shown = std::mem::take(&mut self.unmarked);
             self.queue_job(Job::Mark { shown, is_urgent: is_due || self.ending });
+        }
+    }
+
+    /// Sends the marks that are left if a signal or an error has ended the interactive mode.
+    async fn send_last_marks(&mut self, done: &mut mpsc::Receiver<JobResult>) {
+        self.ending = true;
+        self.mark();
+        while self.marking
+            && let Some(result) = done.recv().await
+        {
+            let _ = self.handle_result(result); // The output may be closed.
+            self.mark();
         }
     }
 

@@ -42,6 +42,7 @@ pub(super) struct Terminal {
     bytes: mpsc::Receiver<io::Result<Vec<u8>>>,
     resized: Signal,
     terminated: Signal,
+    hung_up: Signal,
     keyboard: Keyboard,
     /// Keys that weren't handled yet.
     keys: VecDeque<Key>,
@@ -93,6 +94,7 @@ impl Terminal {
             bytes,
             resized: signal(SignalKind::window_change())?,
             terminated: signal(SignalKind::terminate())?,
+            hung_up: signal(SignalKind::hangup())?,
             keyboard: Keyboard::default(),
             keys: VecDeque::new(),
             rooms: Rooms::default(),
@@ -159,6 +161,7 @@ impl Terminal {
                     _ => return Input::End,
                 },
                 _ = self.resized.recv() => {}
+                _ = self.hung_up.recv() => return interrupted(),
                 _ = self.terminated.recv() => return if self.keys.is_empty() { Input::End } else { interrupted() },
             }
         }

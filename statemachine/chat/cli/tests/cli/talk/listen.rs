@@ -1,11 +1,14 @@
-//! Tests a running `chat listen`: which messages it takes from their events, and when it marks them.
+//! Tests which messages a running client takes from their events, and when it marks them.
 
 use std::os::unix::process::ExitStatusExt as _;
 
 use rustix::process::Signal;
 
 use super::Talk;
-use crate::{User, server::Server};
+use crate::{
+    User,
+    server::{Fault, Server},
+};
 
 /// Starts `listen` for alice, who is in a group with bob, and waits until it has shown and marked a first message.
 fn start() -> (Server, User, Talk, u64) {
@@ -87,4 +90,37 @@ fn killed_listen_repeats_no_message_whose_mark_it_has_deferred() {
     let (read, _) = alice.run(0, &["read"]);
     assert!(read.contains("fourth") && !read.contains("second"), "{read}");
     assert_eq!(alice.run(0, &["whoami"]).0, "alice; 0 unread\n");
+}
+
+#[test]
+fn signal_ends_the_interactive_mode_after_its_marks() {
+    let server = Server::start(1);
+    ["alice", "bob"].into_iter().for_each(|name| server.enter(name));
+    let alice = User::new(&server, "alice");
+    alice.run(0, &["login", "alice"]);
+    let mut talk = Talk::json(&alice);
+    for text in ["first", "second"] {
+        server.deliver("bob", "alice", text);
+        talk.event("message");
+    }
+    talk.signal(Signal::TERM);
+    assert_eq!((talk.child.wait().unwrap().signal(), server.unread("alice")), (Some(Signal::TERM.as_raw()), 0));
+}
+
+#[test]
+fn message_is_not_repeated_if_listen_ends_while_its_mark_waits_for_the_servers() {
+    let server = Server::start(1);
+    ["alice", "bob"].into_iter().for_each(|name| server.enter(name));
+    let alice = User::new(&server, "alice");
+    alice.run(0, &["login", "alice"]);
+    server.deliver("bob", "alice", "once");
+    server.faults(&vec![Fault::Broken; 10_000]);
+    let mut listen = Talk::start(alice.command(&["listen"]));
+    hear(&mut listen, &["once"]);
+    listen.signal(Signal::TERM);
+    listen.child.wait().unwrap();
+    server.clear_faults();
+    assert_eq!(server.unread("alice"), 1);
+    assert!(!alice.run(0, &["read"]).0.contains("once"));
+    assert_eq!(server.unread("alice"), 0);
 }
