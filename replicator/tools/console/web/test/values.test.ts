@@ -1,7 +1,7 @@
 import { deepEqual, equal } from "node:assert/strict";
 import { test } from "node:test";
 
-import { answerOf, fieldOf, type Method, wordsOf } from "../src/data/methods";
+import { answerOf, fieldOf, type Method, requestOf } from "../src/data/methods";
 import { append, Metrics, type NodeMetrics } from "../src/history/metrics";
 import { visible } from "../src/logs/text";
 import { describeValue, flagValue } from "../src/operate/limit-units";
@@ -19,15 +19,24 @@ const book: Method = {
     { name: "price", schema: { anyOf: [{ $ref: "#/$defs/Price" }, { type: "null" }] }, required: false },
     { name: "rows", schema: { type: "array" }, required: false },
     { name: "constructor", schema: { type: ["boolean", "null"] }, required: false },
+    { name: "größe", schema: { type: ["string", "null"] }, required: false },
+    { name: "code", schema: { anyOf: [{ type: "string" }, { type: "integer" }] }, required: false },
   ],
 };
 
+const request = (texts: Record<string, string>) => requestOf(book, types, new Map(Object.entries(texts)));
+
 test("a form sends its required fields, and the optional ones that were filled in, as they were typed", () => {
-  const words = (texts: Record<string, string>) => wordsOf(book, new Map(Object.entries(texts)));
-  deepEqual(words({ seat: '1"7', id: "9007199254740993", price: "" }), ["book", '--seat=1"7', "--id=9007199254740993"]);
-  deepEqual(words({ id: "100.000", rows: "[1, 2]", constructor: "false" }), ["book", "--seat=", "--id=100.000", "--rows=[1, 2]", "--constructor=false"]);
-  deepEqual(fieldOf(book.arguments[4]!.schema, types), { kind: "choice", choices: ["true", "false"] });
-  deepEqual(fieldOf(book.arguments[2]!.schema, types), { kind: "choice", choices: ["full", "half"] });
+  equal(request({ seat: '1"7', id: "9007199254740993", price: "" }), String.raw`{"book":{"seat":"1\"7","id":9007199254740993}}`);
+  equal(request({ id: "1", rows: "[1, 2]", constructor: "false" }), '{"book":{"seat":"","id":1,"rows":[1, 2],"constructor":false}}');
+  equal(request({ id: "1", größe: "null", code: '"7"' }), '{"book":{"seat":"","id":1,"größe":"null","code":"7"}}');
+  deepEqual(fieldOf(book.arguments[4]!.schema, types), { kind: "boolean", choices: ["true", "false"] });
+  deepEqual(fieldOf(book.arguments[2]!.schema, types), { kind: "text", choices: ["full", "half"] });
+});
+
+test("a form sends nothing if a number or JSON is mistyped", () => {
+  for (const id of ["100.000", "100,000", ""]) deepEqual(request({ id }), new Error(`id: "${id}" is no integer.`));
+  deepEqual(request({ id: "1", rows: "[1, 2,]" }), new Error('rows: "[1, 2,]" is no JSON.'));
 });
 
 test("answers of methods are values or reasons", () => {

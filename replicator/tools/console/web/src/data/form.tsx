@@ -5,7 +5,7 @@ import { ActionStatus, useAction } from "../view/action";
 import { CommandText } from "../view/command";
 import { useFollow } from "../view/load";
 import { Tree } from "../view/tree";
-import { answerOf, type Argument, fieldOf, type Method, type Schema, wordsOf } from "./methods";
+import { answerOf, type Argument, fieldOf, type Method, requestOf, type Schema } from "./methods";
 
 /** A form that calls a method, as any user. The page can follow the answer of a query while the data changes. */
 export function MethodForm({ method, types }: { method: Method; types: Record<string, Schema> }) {
@@ -15,7 +15,12 @@ export function MethodForm({ method, types }: { method: Method; types: Record<st
   const followed = useFollow(followedCommand, 1);
   const call = useAction();
   const isQuery = method.kind === "query";
-  const command = (...flags: string[]): Command => [isQuery ? "query" : "call", ...(user ? [`--user=${user}`] : []), ...flags, "--", ...wordsOf(method, texts)];
+  const request = requestOf(method, types, texts);
+  const isValid = typeof request === "string";
+  const command = (...flags: string[]): Command => {
+    if (!isValid) throw request;
+    return [isQuery ? "query" : "call", ...(user ? [`--user=${user}`] : []), ...flags, request];
+  };
   const output = followedCommand ? !followed.error && followed.outputs[0]?.output : call.done?.value;
   const answer = output ? answerOf(output) : undefined;
   const error = answer && "error" in answer ? answer.error : followedCommand && followed.error;
@@ -41,7 +46,7 @@ export function MethodForm({ method, types }: { method: Method; types: Record<st
           {isQuery ? "Ask" : "Send"}
         </button>
         {isQuery && (
-          <button type="button" aria-pressed={followedCommand !== undefined} onClick={() => follow(followedCommand ? undefined : command("--watch"))}>
+          <button type="button" aria-pressed={followedCommand !== undefined} disabled={!isValid && !followedCommand} onClick={() => follow(followedCommand ? undefined : command("--watch"))}>
             {followedCommand ? "Stop following" : "Follow the answer"}
           </button>
         )}
@@ -58,7 +63,7 @@ export function MethodForm({ method, types }: { method: Method; types: Record<st
           <Tree value={answer.value} />
         </div>
       )}
-      <CommandText command={command()} />
+      {isValid && <CommandText command={command()} />}
     </form>
   );
 }
@@ -72,22 +77,23 @@ interface InputProps {
 
 function Input({ argument: { name, schema, required }, types, text, setText }: InputProps) {
   const { kind, choices } = fieldOf(schema, types);
+  const isNumber = kind === "integer" || kind === "number";
   return (
     <label class="field">
       <span>
         {name} {!required && <small>optional</small>}
       </span>
-      {kind === "choice" && (
+      {choices.length > 0 && (
         <select required={required} value={text} onChange={({ currentTarget }) => setText(currentTarget.value)}>
           <option value="" />
-          {choices.map((choice) => <option key={choice}>{choice}</option>)}
+          {choices.map((choice) => <option key={choice} value={choice}>{choice}</option>)}
         </select>
       )}
       {kind === "json" && (
         <textarea required={required} value={text} rows={2} placeholder="JSON" onInput={({ currentTarget }) => setText(currentTarget.value)} />
       )}
-      {(kind === "text" || kind === "number") && (
-        <input required={required && kind === "number"} inputMode={kind === "number" ? "decimal" : undefined} value={text} onInput={({ currentTarget }) => setText(currentTarget.value)} />
+      {choices.length === 0 && kind !== "json" && (
+        <input required={required && isNumber} inputMode={isNumber ? "decimal" : undefined} value={text} onInput={({ currentTarget }) => setText(currentTarget.value)} />
       )}
       {schema.description && <small>{schema.description}</small>}
     </label>

@@ -32,7 +32,8 @@ export interface Interface {
 }
 
 export interface Field {
-  kind: "text" | "number" | "choice" | "json";
+  kind: "text" | "integer" | "number" | "boolean" | "json";
+  /** Empty if the value is typed in. */
   choices: string[];
 }
 
@@ -41,20 +42,40 @@ export function fieldOf(schema: Schema, types: Record<string, Schema>): Field {
   const resolved = schema.$ref ? types[schema.$ref.replace("#/$defs/", "")] ?? {} : schema;
   const variants = resolved.anyOf?.filter(({ type }) => type !== "null");
   if (variants?.length === 1) return fieldOf(variants[0]!, types);
-  if (resolved.enum?.every((choice) => typeof choice === "string")) return { kind: "choice", choices: resolved.enum as string[] };
+  if (resolved.enum?.every((choice) => typeof choice === "string")) return { kind: "text", choices: resolved.enum as string[] };
   const names = [resolved.type ?? []].flat().filter((name) => name !== "null");
-  if (names.join() === "boolean") return { kind: "choice", choices: ["true", "false"] };
-  const kinds: Record<string, Field["kind"]> = { string: "text", integer: "number", number: "number" };
+  if (names.join() === "boolean") return { kind: "boolean", choices: ["true", "false"] };
+  const kinds: Record<string, Field["kind"]> = { string: "text", integer: "integer", number: "number" };
   return { kind: kinds[names.join()] ?? "json", choices: [] };
 }
 
 /**
- * Returns the method and its arguments as the words of `replicator call`, which parses the `texts` as they were typed.
- * Empty optional fields are left out.
+ * Encodes a call as JSON, from the `texts` in its form. Empty optional fields are left out, and numbers keep all their digits.
+ * Returns an error if a text doesn't fit its field.
+ *
+ * The flags of `replicator call` would guess the types: they take the name "null" for null, and a mistyped list for a string.
  */
-export function wordsOf(method: Method, texts: ReadonlyMap<string, string>) {
-  const given = method.arguments.filter(({ name, required }) => required || texts.get(name));
-  return [method.name, ...given.map(({ name }) => `--${name}=${texts.get(name) ?? ""}`)];
+export function requestOf(method: Method, types: Record<string, Schema>, texts: ReadonlyMap<string, string>) {
+  const parts: string[] = [];
+  for (const { name, schema, required } of method.arguments) {
+    const text = texts.get(name) ?? "";
+    if (text === "" && !required) continue;
+    const { kind } = fieldOf(schema, types);
+    if (!fits(kind, text)) return new Error(`${name}: ${JSON.stringify(text)} is no ${kind === "json" ? "JSON" : kind}.`);
+    parts.push(`${JSON.stringify(name)}:${kind === "text" ? JSON.stringify(text) : text.trim()}`);
+  }
+  return `{${JSON.stringify(method.name)}:{${parts.join(",")}}}`;
+}
+
+/** Whether `text` can be sent for a field. The service checks its type, but would take the integer `100.000` for 100. */
+function fits(kind: Field["kind"], text: string) {
+  if (kind === "text") return true;
+  try {
+    JSON.parse(text);
+  } catch {
+    return false;
+  }
+  return kind !== "integer" || !text.includes(".");
 }
 
 export type MethodAnswer = { value: unknown } | { error: string };

@@ -13,20 +13,29 @@ interface Limit {
 
 export function Limits() {
   const load = useOutput<{ limits: Limit[] }>(["limits"], LIVE);
+  // What was typed outlives the rows, which a failed load removes.
+  const [texts, setTexts] = useState<Record<string, string | undefined>>({});
+  const row = (limit: Limit) => <Row key={limit.name} limit={limit} typed={texts[limit.name]} setTyped={(text) => setTexts((texts) => ({ ...texts, [limit.name]: text }))} />;
   return (
     <section aria-label="Limits">
       <h2>Limits</h2>
       <LoadStatus load={load} />
-      <ul class="list limits">{load.value?.limits.map((limit) => <Row key={limit.name} limit={limit} />)}</ul>
+      <ul class="list limits">{load.value?.limits.map(row)}</ul>
     </section>
   );
 }
 
+interface RowProps {
+  limit: Limit;
+  /** Undefined while the field shows the limit's value. */
+  typed?: string;
+  setTyped: (text?: string) => void;
+}
+
 /** The command parses the text as it was typed, and its output says what the limit has become. */
-function Row({ limit: { name, value, used } }: { limit: Limit }) {
+function Row({ limit: { name, value, used }, typed, setTyped }: RowProps) {
   const { label, meaning } = describeLimit(name);
   const current = flagValue(name, value);
-  const [typed, setTyped] = useState<string>();
   const isEdited = typed !== undefined && typed !== current;
   const change = () =>
     propose<{ limits: Limit[] }>({
