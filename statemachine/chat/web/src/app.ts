@@ -3,7 +3,7 @@
 import { effect, signal } from "@preact/signals";
 
 import { routeOf, urlOf } from "./address";
-import { accountExists, addDevice, endDevice, logIn, type LoggedIn, logInAsDevice, register } from "./account/login";
+import { accountExists, addDevice, endDevice, isWrongPassword, logIn, type LoggedIn, logInAsDevice, register } from "./account/login";
 import { forgetLogin, isPersistent, leaveTab, type StoredLogin, storedLogin, storeLogin, useInTab } from "./account/stored";
 import { AccountDeleted, Chat } from "./chat/chat";
 import { explain, Refused, Restored } from "./chat/client";
@@ -52,7 +52,10 @@ export async function start() {
   isStarting.value = true;
   const stored = storedLogin();
   try {
-    if (stored) enter(await logInAsDevice(stored), stored);
+    const login = stored && (await logInAsDevice(stored));
+    // Another tab may have logged out while this one was waiting for a server.
+    if (login && storedLogin(login.account)) enter(login, stored);
+    else if (login) await endDevice(stored).finally(() => login.session.forget());
   } catch (error) {
     loginReason.value = endLogin(stored!, error);
   }
@@ -118,11 +121,21 @@ function forgetAccount(account: string) {
   eraseStore(account);
 }
 
-/** Ends this browser's login, and deletes its drafts and its outbox. */
+/** Tells the other tabs the account of a logout. During an outage, no server would tell them. */
+const logouts = new BroadcastChannel("chat.logouts");
+logouts.onmessage = ({ data: account }) => (chat.value?.account === account ? void logOutTab(chat.value!) : forgetAccount(account));
+
+/** Logs all tabs of this browser out of an account, and deletes its drafts and its outboxes. */
 export async function logOut(open: Chat) {
+  logouts.postMessage(open.account);
+  await logOutTab(open);
+}
+
+async function logOutTab(open: Chat) {
   open.outbox.stop();
   forgetAccount(open.account);
-  const hasEnded = await Promise.race([open.logOut().then(() => true, () => false), pause(LOGOUT_MS)]);
+  // If the device key is refused, the login has ended already, for example by another tab.
+  const hasEnded = await Promise.race([open.logOut().then(() => true, isWrongPassword), pause(LOGOUT_MS)]);
   eraseStore(open.account); // The user may have typed meanwhile.
   leave(hasEnded ? "" : "This browser has forgotten the login, but no server has confirmed that it ended. You can end it in the settings of another device.");
 }

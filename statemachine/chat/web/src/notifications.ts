@@ -23,7 +23,8 @@ export const isAllowed = () => canNotify() && Notification.permission === "grant
 
 /** Asks the browser's push service for notifications while the page is closed, if the servers can send them. */
 export async function subscribe(chat: Chat, { webPushKey, webPushEndpoint }: AccountDetails) {
-  if (!isAllowed() || webPushKey.length === 0 || !(await worker)) return;
+  // Without "Stay logged in", the next user of this browser must not get the account's messages.
+  if (!chat.store.isPersistent || !isAllowed() || webPushKey.length === 0 || !(await worker)) return;
   const { pushManager } = await navigator.serviceWorker.ready;
   if (!pushManager) return;
   let subscription = await pushManager.getSubscription();

@@ -23,5 +23,5 @@ class MemoryStorage {
 
 for (const name of ["localStorage", "sessionStorage"]) Object.defineProperty(globalThis, name, { value: new MemoryStorage() });
 Object.defineProperty(globalThis, "navigator", {
-  value: { locks: { request: async () => {}, query: async () => ({ held: [] }) } },
+  value: { locks: { request: async (_name: string, _options: object, hold: (lock: object) => unknown) => hold({}) } },
 });

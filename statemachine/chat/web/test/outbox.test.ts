@@ -231,3 +231,16 @@ test("without “Stay logged in”, or after the account's deletion, no text sta
   eraseStore(ME);
   deepEqual(holds(sessionStorage), [false, false]);
 });
+
+test("a message that a logout has discarded during an outage isn't sent afterwards", async () => {
+  const { world, post, sent } = await inTeam();
+  world.cluster.isCutOff = true;
+  post("regret");
+  await world.advance(5_000);
+  world.chat.close();
+  eraseStore(ME);
+  await world.advance(5_000);
+  world.cluster.isCutOff = false;
+  await world.advance(30_000);
+  deepEqual(sent(), []);
+});

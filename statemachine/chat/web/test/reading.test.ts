@@ -51,3 +51,10 @@ test("nothing is read behind a dialog, or without the focus", async () => {
     deepEqual(await counts(), [3, 3]);
   }
 });
+
+test("messages that were seen just before a reload are read", async () => {
+  const { world, showLast, counts } = await withOpenGroup();
+  showLast(8);
+  await world.load();
+  deepEqual(await counts(), [0, 0]);
+});

@@ -16,7 +16,7 @@ import { type Client, explain, isRefused, OutcomeUnknown, Refused } from "./clie
 import { collectFiles, contentOf, type LocalFile } from "./local-files";
 import type { Store } from "./store";
 import { findEarlierAttempt } from "./trace";
-import { adoptOutboxes, loadOutbox, saveOutbox } from "./unsent";
+import { adoptOutboxes, holdOutbox, loadOutbox, saveOutbox } from "./unsent";
 
 /** Sizes of the parts in which a file is uploaded. On slow lines they are small, because other calls wait behind them. */
 const PART_BYTES = { min: 16 << 10, max: 256 << 10 };
@@ -69,6 +69,7 @@ export class Outbox {
   /** Resolves when the feed is loaded, and the entries of closed tabs precede this tab's. */
   readonly #ready: Promise<unknown>;
   readonly #timer = setInterval(() => void this.#adopt(), ADOPT_MS);
+  readonly #releaseLock: () => void;
   /** Id of the last message that this page has sent. */
   #lastSent = 0n;
   #isStopped = false;
@@ -78,6 +79,7 @@ export class Outbox {
     private readonly store: Store,
     private readonly feed: Follower,
   ) {
+    this.#releaseLock = holdOutbox(store);
     this.entries.value = this.#validated(loadOutbox(store));
     this.#ready = Promise.all([feed.sync(), this.#adopt()]);
     this.#run();
@@ -128,6 +130,7 @@ export class Outbox {
   stop() {
     this.#isStopped = true;
     clearInterval(this.#timer);
+    this.#releaseLock();
   }
 
   async #adopt() {
@@ -150,8 +153,14 @@ export class Outbox {
   }
 
   #set(entries: readonly Entry[]) {
-    this.entries.value = entries;
-    if (!this.#isStopped) saveOutbox(this.store, entries);
+    // An entry that is no longer stored was adopted by another tab, to which this tab seemed closed. Drop it.
+    const stored = new Set(loadOutbox(this.store).map(({ key }) => key));
+    this.entries.value = entries.filter(({ key }) => stored.has(key) || !this.#has(key));
+    if (!this.#isStopped) saveOutbox(this.store, this.entries.value);
+  }
+
+  #has(key: string) {
+    return this.entries.value.some((entry) => entry.key === key);
   }
 
   #update(key: string, fields: Partial<Entry>) {
@@ -194,6 +203,7 @@ export class Outbox {
     // The feed may not have the last message yet. If that message is equal, a search must not find it instead.
     const newest = this.feed.newest();
     this.#update(key, { session: hex(session.id), logIndex: session.seen, sentAfter: newest > this.#lastSent ? newest : this.#lastSent });
+    if (!this.#has(key)) return;
     try {
       const file = fileOf(entry);
       if (file && !(await this.#upload(key, file, session))) return;
@@ -232,7 +242,7 @@ export class Outbox {
       const data = new Uint8Array(content).subarray(offset, offset + bytes);
       const began = Date.now();
       await this.client.executeOnce({ case: "upload", value: { offset: BigInt(offset), data } }, "uploaded", session);
-      if (this.#isStopped || !this.entries.value.some((entry) => entry.key === key)) return false;
+      if (this.#isStopped || !this.#has(key)) return false;
       const isFast = Date.now() - began < PART_MS;
       bytes = isFast ? Math.min(bytes * 2, PART_BYTES.max) : Math.max(bytes / 2, PART_BYTES.min);
       offset += data.length;

@@ -45,7 +45,8 @@ export class Reading {
 
   constructor(private readonly chat: Chat) {
     const { signal } = this.#listening;
-    for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: true, passive: true });
+    // A field must handle its `input` first. Otherwise a read mark renders the page, which resets the field to its old text.
+    for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: sign !== "input", passive: true });
     // Opening the page counts too.
     signal.onabort = effect(() => void (chat.isReady.value && untracked(() => this.#noteUser())));
   }
@@ -56,9 +57,11 @@ export class Reading {
     this.#decide();
   }
 
+  /** Call this before the outbox stops, so that it stores the last read marks for the next page. */
   stop() {
     this.#listening.abort();
     clearTimeout(this.#timer);
+    this.#report();
   }
 
   #noteUser() {

@@ -3,49 +3,52 @@
 import { randomName } from "../hex";
 import type { Entry } from "./outbox";
 import { legacyOutboxes, type Store } from "./store";
+import { holdLock, tryLock } from "./tab-locks";
 
 const tab = randomName();
-const lockOf = (tab: string) => `chat.tab ${tab}`;
 const OUTBOX = "outbox ";
+/** Key in the session storage for the name of the tab whose page is open. */
+const OPEN_TAB = "chat.tab";
 
-/** How long other pages may take to say that they are open. */
-const ANSWER_MS = 500;
+/** The lock that a tab holds while its page is open. */
+const tabLock = (tab: string) => `chat.tab ${tab}`;
+/** The lock that a tab holds while it runs or adopts the outbox of `owner`. */
+const outboxLock = ({ account }: Store, owner: string) => `chat.outbox ${owner} ${account}`;
 
-// Each tab holds a Web Lock with its name, which shows the others that it is open. Only pages that were loaded over
-// https: or from this machine have Web Locks. Other pages answer questions on a channel.
-if (navigator.locks) void navigator.locks.request(lockOf(tab), () => new Promise(() => {}));
-else {
-  const channel = new BroadcastChannel(lockOf(tab));
-  channel.onmessage = ({ data }) => data === "open?" && channel.postMessage("open");
-}
+holdLock(tabLock(tab));
 
-async function isOpen(other: string) {
-  if (navigator.locks) {
-    const { held = [] } = await navigator.locks.query();
-    return held.some(({ name }) => name === lockOf(other));
+/**
+ * Removes the outboxes from the session storage if this tab is a duplicate, because the original tab sends them. Call it
+ * once, before the login. A page that has ended has removed `OPEN_TAB`, or, after a crash, has no lock.
+ */
+export async function dropCopiedOutboxes() {
+  const original = sessionStorage.getItem(OPEN_TAB);
+  if (original && !(await tryLock(tabLock(original)))) {
+    for (const key of Object.keys(sessionStorage)) if (/^chat\.store \S+ outbox /.test(key)) sessionStorage.removeItem(key);
   }
-  const channel = new BroadcastChannel(lockOf(other));
-  const isAnswered = new Promise<boolean>((resolve) => {
-    channel.onmessage = ({ data }) => data === "open" && resolve(true);
-    setTimeout(() => resolve(false), ANSWER_MS);
-  });
-  channel.postMessage("open?");
-  return isAnswered.finally(() => channel.close());
+  sessionStorage.setItem(OPEN_TAB, tab);
+  addEventListener("pagehide", () => sessionStorage.removeItem(OPEN_TAB));
 }
+
+/** Keeps other tabs from adopting this tab's outbox, until the returned function is called. */
+export const holdOutbox = (store: Store) => holdLock(outboxLock(store, tab));
 
 export const loadOutbox = (store: Store, owner = tab) => store.get<Entry[]>(OUTBOX + owner) ?? [];
 
 export const saveOutbox = (store: Store, entries: readonly Entry[], owner = tab) => store.set(OUTBOX + owner, entries.length > 0 ? entries : undefined);
 
-/** Passes the entries of each closed tab to `adopt`, which returns whether it has taken them. If so, removes the original. */
+/** Whether any tab has a change that isn't acknowledged yet, other than a read mark. */
+export const hasUnsent = (store: Store) => store.namesAfter(OUTBOX).some((owner) => loadOutbox(store, owner).some(({ change }) => change.kind !== "readUpTo"));
+
+/** Passes the entries of each outbox that no tab runs to `adopt`, which returns whether it has taken them. If so, removes the original. */
 export async function adoptOutboxes(store: Store, adopt: (entries: Entry[]) => boolean) {
   for (const { key, tab: other } of legacyOutboxes(store.account)) {
-    const stored = !(await isOpen(other)) && localStorage.getItem(key);
+    const stored = (await tryLock(tabLock(other))) && localStorage.getItem(key);
     if (stored && adopt(JSON.parse(stored).items.map(fromLegacy))) localStorage.removeItem(key);
   }
   for (const other of store.namesAfter(OUTBOX)) {
-    // Read the entries after `isOpen`, because another tab may have adopted them meanwhile.
-    if (other !== tab && !(await isOpen(other)) && adopt(loadOutbox(store, other))) saveOutbox(store, [], other);
+    // Read the entries after `tryLock`, because another tab may have adopted them meanwhile.
+    if (other !== tab && (await tryLock(outboxLock(store, other))) && adopt(loadOutbox(store, other))) saveOutbox(store, [], other);
   }
 }
 

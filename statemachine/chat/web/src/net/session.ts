@@ -3,7 +3,7 @@
 import type { OpenSessionResponse } from "../generated/replicator/v1/client_pb";
 import { Consistency } from "../generated/replicator/v1/client_pb";
 import { currentNode, call, learn } from "./nodes";
-import { keepaliveClient } from "./calls";
+import { CallError, keepaliveClient } from "./calls";
 import { Queue } from "../queue";
 
 /** Time to live of a session without requests, for example while a laptop sleeps. */
@@ -19,6 +19,7 @@ export class Session {
   seen: bigint;
   #next = 1n;
   #requests = new Queue();
+  #isClosed = false;
   // If the session expires meanwhile, the next request or query finds that out.
   #timer = setInterval(() => void this.#keepAlive().catch(() => {}), KEEP_ALIVE_MS);
 
@@ -41,7 +42,11 @@ export class Session {
     return this.#requests.run(async () => {
       const sequence = this.#next;
       const numbered = { sessionId: this.id, sequence, ackedBelow: sequence, request };
-      const outcome = await call((node, options) => node.execute(numbered, options)).catch((error) => {
+      const outcome = await call((node, options) => {
+        // During an outage, no node learns of `leave`, and would execute what the user has discarded.
+        if (this.#isClosed) throw new CallError("SESSION_EXPIRED", "The page has closed the session.");
+        return node.execute(numbered, options);
+      }).catch((error) => {
         // A trap of the module is a stored outcome, so the next request needs another number.
         if (error.reason === "MODULE_TRAPPED") this.#next += 1n;
         throw error;
@@ -72,6 +77,7 @@ export class Session {
 
   /** Sends a last query while the page is closing, and closes the session. Doesn't wait for either. */
   leave(lastQuery: Uint8Array) {
+    this.#isClosed = true;
     const node = keepaliveClient(currentNode());
     void node.query({ request: lastQuery, consistency: Consistency.LOCAL, sessionId: this.id }).catch(() => {});
     void node.closeSession({ sessionId: this.id }).catch(() => {});

@@ -4,6 +4,7 @@ import { changePassword } from "../account/password";
 import { deleteAccount, leave, LOGIN, logOut, recoveryCode, recoveryOffer } from "../app";
 import type { Chat } from "../chat/chat";
 import { OutcomeUnknown } from "../chat/client";
+import { hasUnsent } from "../chat/unsent";
 import { canNotify, isAllowed } from "../notifications";
 import { submitting, useAction } from "./action";
 import { sizeText } from "./attachment";
@@ -23,8 +24,8 @@ export function Settings({ chat, close }: { chat: Chat; close: () => void }) {
   const parts = { chat, changed: reload };
   const leaving = useAction("Logging out");
   const confirmAndLogOut = async () => {
-    const hasUnsent = chat.outbox.shown.value.length + chat.drafts.places().length > 0;
-    if (!hasUnsent || confirm("Log out, and discard your drafts and what isn't sent yet?")) await logOut(chat);
+    const isLossless = !hasUnsent(chat.store) && chat.drafts.places().length === 0;
+    if (isLossless || confirm("Log out, and discard your drafts and what isn't sent yet?")) await logOut(chat);
   };
   return (
     <Dialog title={visible(chat.account)} close={close}>

@@ -3,3 +3,4 @@
 import "./actions";
 import "./conversations";
 import "./settings";
+import "./tabs";

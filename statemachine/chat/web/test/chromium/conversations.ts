@@ -55,6 +55,17 @@ test("messages behind an enlarged picture stay unread", async (t) => {
   await hasUnread(0);
 });
 
+test("a dictated text stays in the input field when it marks a new message as read", async (t) => {
+  const { page, bob, group, hasUnread } = await inGroup(t);
+  await input(page).focus();
+  await bob.post(group, "Are you there?");
+  await message(page, "Are you there?").waitFor();
+  await hasUnread(1);
+  await page.keyboard.insertText("Yes"); // Like dictation, this sends no key events.
+  await hasUnread(0);
+  equal(await input(page).inputValue(), "Yes");
+});
+
 test("an edit, a deletion, texts and a file from an outage take effect when the page is opened again", async (t) => {
   const { page, line, ann, group } = await inGroup(t);
   for (const text of ["tpyo", "regret"]) await ann.post(group, text);

@@ -6,7 +6,7 @@ import { after, type TestContext } from "node:test";
 import { chromium, type Locator, type Page } from "playwright-core";
 
 import type { Account } from "./account";
-import { Line, NODE } from "./line";
+import { Line } from "./line";
 
 export const PHONE = { width: 320, height: 568 };
 export const DESKTOP = { width: 1080, height: 700 };
@@ -39,7 +39,7 @@ export async function openPage(t: TestContext, account?: Account, { route = "/",
     line.close();
     deepEqual(errors, []);
   });
-  await context.route(`${NODE}/**`, (route) => route.abort()); // Or the page would fail over to the node's own address.
+  await context.route(({ href }) => !href.startsWith(line.url), (route) => route.abort()); // Or the page would fail over to the nodes' own addresses.
   if (hasClock) await context.clock.install();
   const page = await context.newPage();
   if (account) {

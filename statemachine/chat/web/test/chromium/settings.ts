@@ -1,11 +1,15 @@
 // Passwords, recovery codes and logins.
 
 import { deepEqual, equal, notEqual } from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdtempDisposableSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { test } from "node:test";
 
 import type { Page } from "playwright-core";
 
 import { Account, DOCUMENT, PASSWORD, uniqueName } from "./account";
+import { NODE } from "./line";
 import { button, checkScreen, fill, input, LONG_NAME, openPage, setting, shows, showsError, visit } from "./page";
 
 test("a form shows its error and its progress, keeps its fields, and changes nothing after an outage", async (t) => {
@@ -85,6 +89,28 @@ test("logging in again replaces this browser's login", async (t) => {
     { timeout: 30_000 },
   );
 });
+
+for (const staysLoggedIn of [true, false]) {
+  test(`a page ${staysLoggedIn ? "with" : "without"} “Stay logged in” gets ${staysLoggedIn ? "" : "no "}notifications after it is closed`, async (t) => {
+    const setContact = (url: string) => {
+      using folder = mkdtempDisposableSync(`${tmpdir()}/settings-`);
+      execFileSync(process.env.CHAT_PROGRAM!, ["settings", `web_push_contact=${url}`], { env: { CHAT_ENDPOINTS: new URL(NODE).host, CHAT_STATE_DIR: folder.path } });
+    };
+    setContact("mailto:ops@example.org");
+    t.after(() => setContact(""));
+    const { page } = await openPage(t, await Account.create("ann"), { staysLoggedIn });
+    // A push service that only notes the request.
+    await page.addInitScript(() => {
+      const subscribe = () => new Promise(() => Object.assign(window, { hasSubscribed: true }));
+      const registration = Promise.resolve({ pushManager: { getSubscription: async () => null, subscribe } });
+      Object.defineProperty(navigator, "serviceWorker", { value: { register: () => registration, ready: registration, addEventListener() {} } });
+      Object.defineProperty(Notification, "permission", { value: "granted" });
+    });
+    await page.reload();
+    await (await setting(page, "Where you are logged in")).getByText("This browser").waitFor();
+    equal(await page.evaluate("window.hasSubscribed === true"), staysLoggedIn);
+  });
+}
 
 /** Returns whether the local storage has the draft's text, and how many files IndexedDB has. */
 const leftovers = (page: Page) =>
