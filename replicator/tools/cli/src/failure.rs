@@ -91,6 +91,12 @@ impl Failure {
 #[error("{0}")]
 pub(crate) struct LostResponse(pub(crate) String);
 
+/// Adds to the `error` of a change's last attempt that an earlier attempt, whose outcome is unknown, may have made the
+/// change.
+pub(crate) fn after_lost_response(error: anyhow::Error) -> anyhow::Error {
+    error.context(LostResponse("a response was lost, so the change may or may not have been made".into()))
+}
+
 /// Whether the request may have been proposed before the RPC failed, so that its outcome is unknown.
 pub(crate) fn is_outcome_unknown(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};

@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
+    failure::LostResponse,
     init::new_member,
     module::nodes::Admin,
     output,
@@ -204,9 +205,11 @@ async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fai
     cluster.print(json!({ "promoted_node_id": node }), || told)
 }
 
-/// Prefixes the message of a `FailedPrecondition` status with `what`. Returns other errors unchanged.
+/// Prefixes the message of a `FailedPrecondition` status with `what`, unless an earlier attempt may have made the
+/// change. Returns other errors unchanged.
 fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
     match error.downcast_ref::<Status>() {
+        _ if error.is::<LostResponse>() => error,
         Some(status) if status.code() == Code::FailedPrecondition => anyhow::anyhow!("{what}: {}", status.message()),
         _ => error,
     }

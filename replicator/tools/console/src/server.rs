@@ -226,8 +226,15 @@ impl Served {
     fn run(&self, arguments: &[String]) -> anyhow::Result<HttpResponse> {
         let mut command = self.replicator()?;
         command.args(arguments);
-        let again = "can't run `replicator` again; if its file was replaced, start the console again";
-        let lines = command_output::start(command).context(again)?;
+        let lines = command_output::start(command).map_err(|error| {
+            let advice = match error.kind() {
+                io::ErrorKind::ArgumentListTooLong => {
+                    "the text is too long for the console; give a file to `replicator call --file` or `replicator sql`"
+                }
+                _ => "can't run `replicator` again; if its file was replaced, start the console again",
+            };
+            anyhow::Error::new(error).context(advice)
+        })?;
         Ok(streamed("application/x-ndjson", lines.map(|line| Ok(Bytes::from(line + "\n")))))
     }
 

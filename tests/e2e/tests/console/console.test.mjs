@@ -2,7 +2,7 @@
 
 import { deepEqual, equal, match, rejects } from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, watch, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -97,6 +97,26 @@ test("a form sends only what was filled in, and once at a double click", async (
   await shows(form.locator(".error"), "is no integer");
 });
 
+test("a form sends texts as they are, and no mistyped JSON", async () => {
+  await reload("data");
+  const form = section(page, "Methods");
+  await form.getByLabel(/^Method/).selectOption("echo");
+  const ask = async (label, text) => {
+    await form.getByLabel(label).fill(text);
+    await button(form, "Ask").click();
+  };
+  await ask(/^name/, "null");
+  await shows(form.locator(".json"), "null: none");
+  await form.getByLabel(/^size/).selectOption({ index: 1 });
+  await ask(/^tags/, '["a", "b",]');
+  await shows(form.locator(".error"), "is no JSON");
+  await ask(/^tags/, '["a", "b"]');
+  await shows(form.locator(".json"), "null: a+b");
+  // Linux allows 128 KiB for each word of a command line.
+  await ask(/^name/, "x".repeat(140_000));
+  await shows(form.locator(".error"), "too long for the console");
+});
+
 test("tables and downloads have a row that was added from outside", async () => {
   await reload("data");
   const state = section(page, "State");
@@ -137,6 +157,15 @@ test("a limit is parsed by its flag", async () => {
     await closeDialog(page);
   }
   equal(await sessions(), 99_999);
+});
+
+test("a limit that is being typed outlasts a failed load", async () => {
+  await reload("operate");
+  await page.getByLabel("Open sessions").fill("5000");
+  await page.route(/api\/run$/, (route) => route.abort());
+  await shows(section(page, "Limits"), "doesn't respond");
+  await page.unrouteAll();
+  equal(await page.getByLabel("Open sessions").inputValue(), "5000");
 });
 
 test("every run can be reached, and a cancelled one is shown as cancelled once it has cleaned up", async () => {
@@ -232,6 +261,31 @@ test("no member is shown after the console has ended", async () => {
   await hasNone(section(page, "Members").locator("li"));
   await page.close();
   await Promise.all(nodes.map(({ stop }) => stop()));
+});
+
+test("a change that was made is never said to have failed when its node is killed, and the majority is lost", async (t) => {
+  await Promise.all(nodes.map(({ stop }) => stop()));
+  const pair = ["killed", "kept"].map((name, place) => ({ ...nodes[place], name: `${name}_node` }));
+  const [killed, kept] = pair.map((node) => startNode(node, [], settings));
+  t.after(() => Promise.all(pair.map(({ stop }) => stop("SIGKILL"))));
+  await replicator("init", "--module", "first.wasm", `--endpoints=${killed.address}`);
+  await replicator("member", "add", kept.address, `--endpoints=${killed.address}`);
+  const [log, endpoints] = [join(FOLDER, `${killed.name}.log`), `--endpoints=${killed.address},${kept.address}`];
+  // An activation is sent to the follower, and a removal to the node that stays.
+  for (const [primary, line, command] of [
+    [kept, "swapping in another module", ["module", "activate", "second.wasm", "--timeout=15"]],
+    [killed, `remove ${kept.name}`, ["member", "remove", kept.name]],
+  ]) {
+    await replicator("member", "transfer", primary.name, endpoints);
+    const watcher = watch(log, () => readFileSync(log, "utf8").includes(line) && killed.stop("SIGKILL"));
+    // The response may be faster than the kill.
+    const error = await replicator(...command, endpoints, "-o", "json").then(() => undefined, (error) => error);
+    watcher.close();
+    if (error) match(error.stderr, /"outcome_unknown":true/);
+    await killed.stop("SIGKILL");
+    startNode(killed, [], settings);
+    await replicator("query", endpoints, "--deadline=60", "count");
+  }
 });
 
 test("a request of the chat shows only its own changes, and a demo offers only the faults that it has", async (t) => {

@@ -66,7 +66,8 @@ pub(crate) async fn run(AppConfigArgs { file, yes, strand_runs, cluster }: AppCo
         let request = pb::SetAppConfigRequest { app_config };
         let set = async |mut admin: Admin| admin.set_app_config(nodes.within(SWAP_TIMEOUT, request.clone())).await;
         // After a lost response, the retry finds the configuration in place, and has no log index.
-        (index, is_changed) = (Some(nodes.call(set).await?.into_inner().log_index).filter(|index| *index > 0), true);
+        index = Some(nodes.change(set).await?.into_inner().log_index).filter(|index| *index > 0);
+        is_changed = true;
     }
     cluster.print(json!({ "changed": is_changed, "log_index": index }), || match index {
         Some(index) => format!("the configuration has changed at log index {index}"),

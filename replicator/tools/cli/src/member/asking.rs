@@ -20,6 +20,7 @@ use tonic::{Code, Request, Status};
 
 use crate::{
     ClusterArgs,
+    failure::{after_lost_response, is_outcome_unknown},
     module::nodes::Admin,
     output::{self, Format},
     status::{NodeSurvey, answers, describe_mixed_clusters, find_nodes, not_ready},
@@ -75,6 +76,18 @@ impl ChangeSubmitter {
     pub(super) async fn ask<T>(
         &self,
         last: Option<&str>,
+        call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, AttemptError>,
+    ) -> anyhow::Result<T> {
+        let mut has_lost_response = false;
+        let result = self.try_nodes(last, &mut has_lost_response, call).await;
+        // Even a rejection doesn't rule out the earlier attempt, because a node without a majority rejects all changes.
+        result.map_err(|error| if has_lost_response { after_lost_response(error) } else { error })
+    }
+
+    async fn try_nodes<T>(
+        &self,
+        last: Option<&str>,
+        has_lost_response: &mut bool,
         mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, AttemptError>,
     ) -> anyhow::Result<T> {
         // Reuse connections, because retries on one connection share a single record in `log changes`.
@@ -90,6 +103,7 @@ impl ChangeSubmitter {
                     Some(admin) => Ok(admin.clone()),
                     None => self.client.admin(endpoint).await,
                 };
+                let is_sent = admin.is_ok();
                 let answer = match admin {
                     Ok(admin) => call(connections.entry(endpoint.to_owned()).or_insert(admin).clone(), &statuses).await,
                     Err(error) => Err(AttemptError::WrongNode(Status::from_error(error.into()))),
@@ -97,7 +111,10 @@ impl ChangeSubmitter {
                 match answer {
                     Ok(answer) => return Ok(answer),
                     Err(AttemptError::Final(status)) => return Err(status.into()),
-                    Err(AttemptError::WrongNode(status)) => error = status.into(),
+                    Err(AttemptError::WrongNode(status)) => {
+                        *has_lost_response |= is_sent && is_outcome_unknown(&status);
+                        error = status.into();
+                    }
                     Err(AttemptError::Waiting(status)) => {
                         if Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
                             output::print_remark(self.format, &format!("waiting: {}", status.message()));

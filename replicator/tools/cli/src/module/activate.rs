@@ -354,7 +354,7 @@ pub async fn activate_module(
 ) -> anyhow::Result<pb::ActivateModuleResponse> {
     let order = pb::ActivateModuleRequest { sha256: module.clone(), expected_sha256: expected.clone() };
     let switch = async |mut admin: Admin| admin.activate_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
-    Ok(cluster.call(switch).await?.into_inner())
+    Ok(cluster.change(switch).await?.into_inner())
 }
 
 pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Result<(), Failure> {
@@ -366,7 +366,7 @@ pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Resul
     let check = common.accept_losses(&cluster, Incoming::Previous, &expected).await?;
     let (cluster, order) = (cluster.renew(common.timeout), pb::RollbackModuleRequest { expected_sha256: expected });
     let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
-    let done = cluster.call(roll_back).await?.into_inner();
+    let done = cluster.change(roll_back).await?.into_inner();
     common.conclude(done, cluster.has_retried(), check).await
 }
 

@@ -17,7 +17,7 @@ use replicator_types::ModuleHash;
 use tonic::{Code, Request, Status};
 
 use super::super::{
-    failure::LostResponse,
+    failure::{LostResponse, after_lost_response, is_outcome_unknown},
     output::{self, Format},
     status::{NodeSurvey, Surveyor, answers, describe_swap, find_nodes, warn_if_old},
 };
@@ -47,6 +47,8 @@ pub struct Nodes {
     waits_for_swaps: Option<Format>,
     /// True once an RPC has failed with a transient error. That RPC may still have taken effect.
     has_retried: AtomicBool,
+    /// True if an RPC has had an unknown outcome since [`Self::change`] was called.
+    has_lost_response: AtomicBool,
     last_replica: Mutex<Option<LastReplica>>,
 }
 
@@ -67,6 +69,7 @@ impl Nodes {
             timeout: within,
             waits_for_swaps: None,
             has_retried: AtomicBool::new(false),
+            has_lost_response: AtomicBool::new(false),
             last_replica: Mutex::default(),
         }
     }
@@ -116,6 +119,16 @@ impl Nodes {
     /// Tries `call` on each replica in turn until it succeeds, fails permanently, or the deadline passes.
     pub async fn call<T>(&self, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
         self.call_over(false, call).await
+    }
+
+    /// Like [`Self::call`], for an idempotent change. After a lost response, the outcome stays unknown until a replica
+    /// confirms or permanently rejects the change.
+    pub(crate) async fn change<T>(&self, call: impl AsyncFn(Admin) -> Result<T, Status>) -> anyhow::Result<T> {
+        self.has_lost_response.store(false, Relaxed);
+        self.call(call).await.map_err(|error| {
+            let is_undecided = !error.is::<LostResponse>() && error.downcast_ref().is_none_or(is_transient);
+            if is_undecided && self.has_lost_response.load(Relaxed) { after_lost_response(error) } else { error }
+        })
     }
 
     /// Like [`Self::call`], for a call that sends a module.
@@ -182,6 +195,7 @@ impl Nodes {
         loop {
             let answered = call(admin.clone()).await;
             self.has_retried.fetch_or(answered.as_ref().is_err_and(is_transient), Relaxed);
+            self.has_lost_response.fetch_or(answered.as_ref().is_err_and(is_outcome_unknown), Relaxed);
             // An error without details is a transport failure, so a status request would only time out too.
             let may_be_swapping = answered.as_ref().is_err_and(|it| is_transient(it) && !it.details().is_empty());
             let Some(format) = self.waits_for_swaps.filter(|_| may_be_swapping) else { return answered };

@@ -11,6 +11,9 @@ const edit = request({ id: t.int, name: t.string.optional(), listed: t.boolean.o
   if (changed === 0) refuse("there is no such item");
 });
 
+const echoed = { name: t.string.optional(), tags: t.list(t.string).optional(), size: t.enum("two  spaces").optional() };
+const echo = query(echoed, t.string, (_cx, { name, tags }) => `${name}: ${tags?.join("+") ?? "none"}`);
+
 /** Cleans up for a moment after it is cancelled, so that the list still shows it as waiting at first. */
 const reservation = workflow({}, async (cx) => {
   cx.undo(() => cx.sleep(1_500));
@@ -32,7 +35,7 @@ const prepare = request({ url: t.string }, (cx, { url }) => {
 export default service({
   app: "wishes",
   accounts: "numbered",
-  methods: { edit, prepare, count: query({}, t.int, () => sql`select count(*) from items`.one(t.int)) },
+  methods: { edit, prepare, echo, count: query({}, t.int, () => sql`select count(*) from items`.one(t.int)) },
   timers: { remind, answered },
   workflows: { reservation, faulty },
 });
