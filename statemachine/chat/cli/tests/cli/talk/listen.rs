@@ -38,8 +38,13 @@ fn hear(listen: &mut Talk, texts: &[&str]) {
 fn messages_need_neither_a_query_nor_a_mark_each() {
     let (server, _alice, mut listen, team) = start();
     let (queries, requests) = (server.feed_query_count(), server.request_count());
-    for text in (0..100).map(|number| format!("line {number}")) {
-        server.post("bob", team, &text);
+    for number in 0..100 {
+        let text = format!("line {number}");
+        if number % 2 == 0 {
+            server.post("bob", team, &text)
+        } else {
+            server.deliver("bob", "alice", &text)
+        }
         hear(&mut listen, &[&text]);
     }
     let (queries, marks) = (server.feed_query_count() - queries, server.request_count() - requests - 100);
