@@ -32,6 +32,11 @@ pub mod replicator {
 #[cfg(feature = "grpc")]
 pub const WAITING_KEY: &str = "replicator-waiting";
 
+/// gRPC metadata key by which a node marks its rejection of a membership change or a transfer. The status code alone
+/// may also stand for a lost response.
+#[cfg(feature = "grpc")]
+pub const REFUSED_KEY: &str = "replicator-refused";
+
 /// gRPC metadata key by which the caller of `Query` says that it compares the responses of several replicas. The
 /// query's seed is then all zeros, so that its random numbers are the same on every replica.
 #[cfg(feature = "grpc")]

@@ -7,14 +7,14 @@ use std::{
 };
 
 use replicator_node::Node;
-use replicator_proto::WAITING_KEY;
+use replicator_proto::{REFUSED_KEY, WAITING_KEY, replicator::v1 as pb};
 use replicator_replication::{
     Member,
     steward::{self, Change, ChangeResult},
     transport::JoinAnswer,
 };
 use replicator_types::DiskId;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use super::{AdminApi, errors, grpc_timeout, invalid_argument, operator_change::OperatorChange};
 
@@ -99,18 +99,25 @@ async fn conclude(
     refused: impl Fn(String) -> Status,
 ) -> Result<(), Status> {
     let (record, answer) = record.check(answer).await?;
+    let marked = |why, key| {
+        let mut status = refused(why);
+        status.metadata_mut().insert(key, 1.into());
+        status
+    };
     let error = match answer {
         ChangeResult::Done => return record.end(Ok::<_, Status>(())).await,
-        ChangeResult::Unknown(why) => return Err(refused(why)), // The record keeps its unknown outcome.
-        ChangeResult::Refused(why) => refused(why),
-        ChangeResult::Waiting(why) => {
-            let mut status = refused(why);
-            status.metadata_mut().insert(WAITING_KEY, 1.into());
-            status
-        }
+        ChangeResult::Unknown(why) => return Err(unknown_outcome(why)), // The record keeps its unknown outcome.
+        ChangeResult::Refused(why) => marked(why, REFUSED_KEY),
+        ChangeResult::Waiting(why) => marked(why, WAITING_KEY),
         ChangeResult::Elsewhere(leader) => Status::internal(format!("the redirect to {leader} wasn't followed")),
     };
     record.end(Err(error)).await
+}
+
+/// Returns the error for a change that may have been made. Commands would retry it if its code were `Unavailable`.
+fn unknown_outcome(message: String) -> Status {
+    let (code, reason) = (Code::FailedPrecondition.into(), pb::ErrorReason::OutcomeUnknown.into());
+    pb::Error { code, reason, message, ..pb::Error::default() }.into()
 }
 
 impl AdminApi {

@@ -6,7 +6,10 @@ use replicator_backup::BackupError;
 use replicator_client::{Error, OperatorSecret};
 use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
-use replicator_proto::replicator::v1::{self as pb, ErrorReason};
+use replicator_proto::{
+    REFUSED_KEY, WAITING_KEY,
+    replicator::v1::{self as pb, ErrorReason},
+};
 use replicator_storage::StorageError;
 pub use replicator_terminal::wants_json;
 use replicator_terminal::{is_reader_gone, status};
@@ -102,6 +105,7 @@ pub(crate) fn is_outcome_unknown(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     match pb::Error::of(status).map(|error| error.reason()) {
         Some(reason) => matches!(reason, ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted),
+        None if [REFUSED_KEY, WAITING_KEY].into_iter().any(|key| status.metadata().contains_key(key)) => false,
         None => matches!(status.code(), Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown),
     }
 }
@@ -198,6 +202,12 @@ mod tests {
         assert!(!is_unknown(Status::failed_precondition("the module is in use").into()));
         assert!(!is_unknown(Error::Rpc(Box::new(Status::not_found("no such module"))).into()));
         assert!(!is_unknown(anyhow::anyhow!("sold out")));
+        for key in [REFUSED_KEY, WAITING_KEY] {
+            let mut status = Status::unavailable("can't make n3 the primary");
+            assert!(is_unknown(status.clone().into()));
+            status.metadata_mut().insert(key, 1.into());
+            assert!(!is_unknown(status.into()), "{key}");
+        }
     }
 
     #[test]

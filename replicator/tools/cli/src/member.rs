@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
-    failure::LostResponse,
+    failure::{LostResponse, is_outcome_unknown},
     init::new_member,
     module::nodes::Admin,
     output,
@@ -80,7 +80,7 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
             let (name, work) = (added.node_id.as_str(), describe_work(&added));
             // If the names are equal, the new node has already replaced the old one.
             if name != node {
-                remove(&node, &by.cluster).await?;
+                remove(&node, &by.cluster).await.map_err(|error| error.context(format!("{name} was added")))?;
             }
             let json = json!({ "added_node_id": name, "removed_node_id": node });
             by.cluster.print(json, || format!("{name} {work} in place of {node}, whose node may be stopped"))
@@ -205,11 +205,12 @@ async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fai
     cluster.print(json!({ "promoted_node_id": node }), || told)
 }
 
-/// Prefixes the message of a `FailedPrecondition` status with `what`, unless an earlier attempt may have made the
-/// change. Returns other errors unchanged.
+/// Prefixes the message of a `FailedPrecondition` status with `what`, unless the change may have been
+/// made. Returns other errors unchanged.
 fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
     match error.downcast_ref::<Status>() {
         _ if error.is::<LostResponse>() => error,
+        Some(status) if is_outcome_unknown(status) => error.context("the change may or may not have been made"),
         Some(status) if status.code() == Code::FailedPrecondition => anyhow::anyhow!("{what}: {}", status.message()),
         _ => error,
     }
@@ -281,6 +282,20 @@ fn preferred_primary_warning(members: &[pb::Member], primary: &str) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn change_that_has_begun_is_not_reported_as_refused() {
+        let explain = |reason: pb::ErrorReason| {
+            let (code, message) = (Code::FailedPrecondition.into(), "no majority".to_owned());
+            let status = Status::from(pb::Error { code, reason: reason.into(), message, ..pb::Error::default() });
+            let json = crate::failure::error_json(&explain_refusal(status.into(), "n3 can't be removed"));
+            (json["message"].to_string().contains("can't be removed"), json["outcome_unknown"] == true)
+        };
+        assert_eq!(
+            [pb::ErrorReason::OutcomeUnknown, pb::ErrorReason::Unspecified].map(explain),
+            [(false, true), (true, false)]
+        );
+    }
 
     #[test]
     fn replacement_keeps_the_number_of_voters() {

@@ -294,7 +294,7 @@ impl SwitchArgs {
             named = check.rehearsal.losses.list;
             check.replica.release_log().await;
         }
-        Ok(self.finish_migrations(&named).await?)
+        Ok(self.finish_migrations(&named).await.context("the module is active")?)
     }
 }
 
