@@ -140,7 +140,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         let taken = tokio::select! {
             // Events are shown before the next line is read, as that line may be `/quit`.
             biased;
-            Some(()) = async { interrupt.as_mut()?.wait().await.into() } => break,
+            () = async { interrupt.as_mut().expect("the branch is enabled").wait().await }, if interrupt.is_some() => break,
             Some(polled) = talk.live.polled.recv() => match polled {
                 Ok(node) => talk.note_node(&node),
                 Err(why) => talk.note_lost_connection(&why),
@@ -155,7 +155,8 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
         }
         talk.advance();
     }
-    let _ = tokio::time::timeout(GRACE, talk.send_last_marks(&mut done)).await; // Otherwise they stay with the login.
+    // In an outage, the last messages stay unread.
+    let _ = tokio::time::timeout(GRACE, talk.send_last_marks(&mut done)).await;
     interrupt.into_iter().for_each(Interrupt::obey);
     talk.finish().await
 }
