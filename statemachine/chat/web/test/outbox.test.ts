@@ -2,7 +2,7 @@
 
 import "./browser";
 
-import { deepEqual, equal, match, ok } from "node:assert/strict";
+import { deepEqual, equal, ok } from "node:assert/strict";
 import { test } from "node:test";
 
 import { fromBinary } from "@bufbuild/protobuf";
@@ -82,6 +82,10 @@ for (const how of ["is reloaded", "is offline until its session has expired"]) {
         await world.advance(16 * 60_000);
         world.cluster.expire(world.chat.client.session.id);
         world.cluster.isCutOff = false;
+        await flush();
+        const [{ key, isUnknown }] = world.chat.outbox.entries.value;
+        equal(isUnknown, true, change.kind);
+        world.chat.outbox.remove(key);
       }
       await flush();
       deepEqual(errors(), [], change.kind);
@@ -127,15 +131,56 @@ for (const kind of ["edit", "unsend"] as const) {
     post("tpyo");
     await loseResponse("post");
     world.request(ME, { case: kind, value: { messageId: own()[0].id, text: "typo" } } as Action);
+    world.cluster.expire(world.chat.client.session.id);
     await world.load();
     await flush();
-    const [{ key, session }] = world.chat.outbox.entries.value;
-    deepEqual([sent().includes("tpyo"), session !== undefined], [false, true]);
+    const [{ key, isUnknown }] = world.chat.outbox.entries.value;
+    deepEqual([sent().includes("tpyo"), isUnknown], [false, true]);
     world.chat.outbox.retry(key, team);
     await flush();
     deepEqual([sent().at(-1), errors()], ["tpyo", []]);
   });
 }
+
+for (const hasExpired of [false, true]) {
+  test(`a lost request isn't mistaken for another device's equal message, ${hasExpired ? "after" : "before"} its session expires`, async () => {
+    const { world, team, until, flush, post, sent } = await inTeam();
+    post("yes");
+    await until(() => world.chat.outbox.entries.value[0].session !== undefined, 0.01);
+    world.cluster.isCutOff = true;
+    await world.advance(1_000);
+    deepEqual(sent(), []);
+    world.request(ME, { case: "post", value: { conversation: team.id, text: "yes" } });
+    if (hasExpired) world.cluster.expire(world.chat.client.session.id);
+    await world.load();
+    await flush();
+    deepEqual([sent(), world.chat.outbox.entries.value.map(({ isUnknown }) => isUnknown)], hasExpired ? [["yes"], [true]] : [["yes", "yes"], []]);
+  });
+
+  test(`an edit without a response doesn't undo another device's later edit, ${hasExpired ? "after" : "before"} its session expires`, async () => {
+    const { world, flush, add, post, own, sent, loseResponse } = await inTeam();
+    post("at 5");
+    await flush();
+    const messageId = own()[0].id;
+    add({ kind: "edit", messageId, text: "at 6" });
+    await loseResponse("edit");
+    world.request(ME, { case: "edit", value: { messageId, text: "at 7" } });
+    if (hasExpired) world.cluster.expire(world.chat.client.session.id);
+    await world.load();
+    await flush();
+    deepEqual(sent(), ["at 7"]);
+  });
+}
+
+test("a message without a response isn't called unsent after the restore of a backup that has it", async () => {
+  const { world, flush, post, loseResponse } = await inTeam();
+  post("saved");
+  await loseResponse("post");
+  world.cluster.backUp()();
+  await world.load();
+  await flush();
+  deepEqual(world.chat.outbox.entries.value.map(({ isUnknown }) => isUnknown), [true]);
+});
 
 test("a change that repeats a pending one is dropped, but an equal text is sent", async () => {
   const { world, flush, post, sent } = await inTeam();
@@ -213,7 +258,7 @@ test("the drafts and the unsent messages of release 0.8 open whole", async () =>
   await flush();
   deepEqual(own().map(({ text, replyTo }) => [text, replyTo?.messageId]), [["arrived", undefined], ["a reply", ids[0]]]);
   equal(world.conversations(ME).find(({ name }) => name === "carl")?.last?.text, "the first");
-  match(String(errors()), /^This browser no longer has plan.pdf. Please choose it again.$/);
+  deepEqual(errors(), ["No response arrived. Please check.", "This browser no longer has plan.pdf. Please choose it again."]);
   const texts = [team, { id: 0n, name: "ann" }].map((place) => world.chat.drafts.get(place).text);
   deepEqual(texts, ["to the group", '{"text":"looks like JSON"}']);
   deepEqual(Object.keys(localStorage).filter((key) => /^chat\.(draft|unsent)/.test(key)), ["chat.draft ann bob"]);

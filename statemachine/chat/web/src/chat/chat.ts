@@ -133,7 +133,7 @@ export class Chat {
   close() {
     this.#stopAnnouncing();
     for (const part of [this.reading, this.feed, this.#events, this.outbox]) part.stop();
-    this.contacts.leave();
+    this.contacts.leave(this.outbox.needsSession());
   }
 
   #contactNames() {

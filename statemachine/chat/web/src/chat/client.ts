@@ -11,7 +11,6 @@ import {
   type ChatResponse,
   ChatResponseSchema,
 } from "../generated/chat/v1/chat_pb";
-import type { Consistency } from "../generated/replicator/v1/client_pb";
 
 export type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
 type Query = NonNullable<MessageInitShape<typeof ChatQuerySchema>["action"]>;
@@ -54,6 +53,7 @@ export function explain(error: unknown) {
   return error instanceof Error ? error.message : String(error);
 }
 
+const encodedRequest = (action: Action) => toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }));
 const encodedQuery = (action: Query) => toBinary(ChatQuerySchema, create(ChatQuerySchema, { action }));
 
 /** Decodes an answer, and returns its result, which must be of the type `expected`. Throws `Refused` for an error. */
@@ -68,16 +68,16 @@ function answer<Case extends Result["case"]>(bytes: Uint8Array, expected: Case):
 }
 
 /** Executes a request in a given session, at most once. Throws `OutcomeUnknown` if the session ends before a response arrives. */
-export async function execute<Case extends Result["case"]>(session: Session, action: Action, expected: Case) {
-  const response = await session.execute(toBinary(ChatRequestSchema, create(ChatRequestSchema, { action }))).catch((error) => {
+export async function execute<Case extends Result["case"]>(session: Session, action: Action, expected: Case, numbered?: (sequence: bigint) => void) {
+  const response = await session.execute(encodedRequest(action), numbered).catch((error) => {
     throw error instanceof CallError && error.endsSession ? new OutcomeUnknown() : error;
   });
   return answer(response, expected);
 }
 
 /** Executes a query in a given session, which needn't be logged in. */
-export async function query<Case extends Result["case"]>(session: Session, action: Query, expected: Case, consistency?: Consistency) {
-  return answer(await session.query(encodedQuery(action), { consistency }), expected);
+export async function query<Case extends Result["case"]>(session: Session, action: Query, expected: Case) {
+  return answer(await session.query(encodedQuery(action)), expected);
 }
 
 /** Whether an error means that the session has ended, so that another session may succeed. */
@@ -106,8 +106,13 @@ export class Client {
     return execute(session, action, expected);
   }
 
-  async query<Case extends Result["case"]>(action: Query, expected: Case, consistency?: Consistency): Promise<Value<Case>> {
-    return this.#withRenewal((session) => query(session, action, expected, consistency));
+  /** Repeats a request of an earlier session with its number, so that the cluster executes it at most once. */
+  async repeat<Case extends Result["case"]>(sessionId: Uint8Array, sequence: bigint, action: Action, expected: Case): Promise<Value<Case>> {
+    return answer(await this.session.send(sessionId, sequence, encodedRequest(action)), expected);
+  }
+
+  async query<Case extends Result["case"]>(action: Query, expected: Case): Promise<Value<Case>> {
+    return this.#withRenewal((session) => query(session, action, expected));
   }
 
   /**
@@ -142,9 +147,9 @@ export class Client {
     return (this.session = next);
   }
 
-  /** Sends a last notice while the page is closing, and closes the session. */
-  leave(lastQuery: Query) {
-    this.session.leave(encodedQuery(lastQuery));
+  /** Sends a last notice while the page is closing, and closes the session unless it `staysOpen`. */
+  leave(lastQuery: Query, staysOpen: boolean) {
+    this.session.leave(encodedQuery(lastQuery), staysOpen);
   }
 
   async #withRenewal<T>(ask: (session: Session) => Promise<T>): Promise<T> {

@@ -1,21 +1,21 @@
-// Executes the user's changes in order, each exactly once, even if the page is closed or the session ends meanwhile.
+// Executes the user's changes in order, each at most once, even if the page is closed or the session ends meanwhile.
 // Messages with files are in a lane of their own, so that other changes needn't wait for an upload.
 //
-// Within a session, a request is repeated with the same number. If the session has ended, it is unknown whether the
-// request was executed. Then `findEarlierAttempt` finds that out, before the request is repeated in another session.
+// A request's session and sequence number are stored before it is sent. Any tab can repeat it with these, and the cluster
+// executes it once. If that session has ended, the outcome is unknown, and only the user may send the change again.
 
 import { computed, signal } from "@preact/signals";
 
 import { ChatErrorCode } from "../generated/chat/v1/chat_pb";
-import { hex, randomName } from "../hex";
+import { fromHex, hex, randomName } from "../hex";
 import { CallError } from "../net/calls";
 import { pause } from "../net/nodes";
 import type { Session } from "../net/session";
 import { type Change, haveSameSubject, isMoot, type Place, requestOf } from "./change";
-import { type Client, explain, isRefused, OutcomeUnknown, Refused } from "./client";
+import { type Client, execute, explain, isRefused, OutcomeUnknown, Refused } from "./client";
 import { collectFiles, contentOf, type LocalFile } from "./local-files";
 import type { Store } from "./store";
-import { findEarlierAttempt } from "./trace";
+import { hasWebLocks } from "./tab-locks";
 import { adoptOutboxes, holdOutbox, loadOutbox, saveOutbox } from "./unsent";
 
 /** Sizes of the parts in which a file is uploaded. On slow lines they are small, because other calls wait behind them. */
@@ -26,6 +26,7 @@ const PART_MS = 2_000;
 const RETRY_MS = 500;
 /** How often to look for the outboxes of tabs that were closed. */
 const ADOPT_MS = 30_000;
+const NO_RESPONSE = "No response arrived. Please check.";
 
 /** A change that isn't acknowledged yet. */
 export interface Entry {
@@ -34,16 +35,20 @@ export interface Entry {
   place: Place;
   /** The lineage in which the entry's ids are valid. Not set by early versions of the page. */
   lineage?: bigint;
-  /** The session that may have executed the change. Not set if the change certainly wasn't executed. */
+  /** The session that may have executed the change. Not set until the request is sent. */
   session?: string;
-  /** Id of the newest known message when the change was last sent. */
+  /** The request's number in `session`. Release 0.8 didn't store it. */
+  sequence?: bigint;
+  /** Id of the newest known message when the request was sent. */
   sentAfter?: bigint;
-  /** The highest known log index at that time. */
-  logIndex?: bigint;
-  /** Why the outbox has stopped trying. If `session` is set too, the outcome is unknown. */
+  /** Id of the change's conversation, once the response has arrived. The entry stays until the feed has the change. */
+  executedIn?: bigint;
+  /** Why the outbox has stopped trying. */
   error?: string;
-  /** Whether the search for the earlier attempt was inconclusive. Then `retry` skips it. */
-  isDoubtful?: boolean;
+  /** Whether the change may have been executed despite `error`. */
+  isUnknown?: boolean;
+  /** Whether the tab that stored the entry has stopped sending it. */
+  isReleased?: boolean;
 }
 
 /** What the outbox needs of the feed. */
@@ -56,6 +61,8 @@ interface Follower {
 
 /** The content of a file can't be read, so its message can't be sent. */
 class FileLost extends Error {}
+/** The entry was removed, or the outbox stopped, before the request was sent. */
+class Withdrawn extends Error {}
 
 export class Outbox {
   readonly entries = signal<readonly Entry[]>([]);
@@ -70,8 +77,6 @@ export class Outbox {
   readonly #ready: Promise<unknown>;
   readonly #timer = setInterval(() => void this.#adopt(), ADOPT_MS);
   readonly #releaseLock: () => void;
-  /** Id of the last message that this page has sent. */
-  #lastSent = 0n;
   #isStopped = false;
 
   constructor(
@@ -80,7 +85,7 @@ export class Outbox {
     private readonly feed: Follower,
   ) {
     this.#releaseLock = holdOutbox(store);
-    this.entries.value = this.#validated(loadOutbox(store));
+    this.#set(this.#validated(loadOutbox(store)));
     this.#ready = Promise.all([feed.sync(), this.#adopt()]);
     this.#run();
   }
@@ -94,7 +99,7 @@ export class Outbox {
     const last = rivals.findLast(({ error }) => error === undefined);
     if (last && String(Object.values(last.change)) === String(Object.values(change))) return;
     // The change replaces a refused one, and a read mark replaces one that still waits.
-    const replaced = rivals.filter(({ error, session }) => session === undefined && (error !== undefined || change.kind === "readUpTo"));
+    const replaced = rivals.filter(({ error, isUnknown }) => !isUnknown && (error !== undefined || change.kind === "readUpTo"));
     const entry = { key: randomName(), change, place: { id, name, isGroup }, lineage: this.client.session.lineage };
     if (done) this.#callbacks.set(entry.key, done);
     this.#set([...this.entries.value.filter((other) => !replaced.includes(other)), entry]);
@@ -121,21 +126,27 @@ export class Outbox {
 
   /** Sends a failed change again, to the conversation in which the user sees it. */
   retry(key: string, { id, name, isGroup }: Place) {
-    const { isDoubtful, session } = this.entries.value.find((entry) => entry.key === key) ?? {};
-    this.#update(key, { error: undefined, isDoubtful: false, session: isDoubtful ? undefined : session, place: { id, name, isGroup }, lineage: this.client.session.lineage });
+    if (!this.entries.value.some((entry) => entry.key === key && entry.error !== undefined)) return;
+    this.#update(key, { error: undefined, isUnknown: false, place: { id, name, isGroup }, lineage: this.client.session.lineage });
     this.#run();
   }
 
   /** Stops sending and storing, so that another outbox can take over the stored entries. */
   stop() {
+    this.#set(this.entries.value.map((entry) => ({ ...entry, isReleased: true })));
     this.#isStopped = true;
     clearInterval(this.#timer);
     this.#releaseLock();
   }
 
+  /** Whether a stored entry waits for a response. Then the session must stay open, so that another page can repeat the request. */
+  needsSession() {
+    return loadOutbox(this.store).some(({ session, executedIn }) => session !== undefined && executedIn === undefined);
+  }
+
   async #adopt() {
     await adoptOutboxes(this.store, (entries) => {
-      if (!this.#isStopped) this.#set([...this.#validated(entries), ...this.entries.value]);
+      if (!this.#isStopped) this.#set([...this.#validated(entries.map(adopted)), ...this.entries.value]);
       return !this.#isStopped;
     });
     this.#run();
@@ -145,10 +156,11 @@ export class Outbox {
   #validated(entries: readonly Entry[]) {
     return entries.flatMap((entry): Entry[] => {
       const { key, change, place, lineage } = entry;
-      if (lineage === undefined || lineage === this.client.session.lineage) return [entry];
+      if (lineage === undefined || lineage === this.client.session.lineage) return [{ ...entry, isReleased: false }];
       if (change.kind === "readUpTo") return [];
       const error = "The chat was restored from a backup before this was confirmed.";
-      return [{ key, lineage, error, place: { ...place, id: 0n }, change: change.kind === "post" ? { ...change, replyTo: undefined } : change }];
+      const isUnknown = entry.isUnknown || entry.session !== undefined;
+      return [{ key, lineage, error, isUnknown, place: { ...place, id: 0n }, change: change.kind === "post" ? { ...change, replyTo: undefined } : change }];
     });
   }
 
@@ -167,6 +179,10 @@ export class Outbox {
     this.#set(this.entries.value.map((entry) => (entry.key === key ? { ...entry, ...fields } : entry)));
   }
 
+  #fail(key: string, error: string, isUnknown = false) {
+    this.#update(key, { error, isUnknown, session: undefined, sequence: undefined });
+  }
+
   #run() {
     for (const lane of ["others", "files"] as const) if (!this.#isBusy[lane]) void this.#runLane(lane);
   }
@@ -181,75 +197,109 @@ export class Outbox {
       try {
         await this.#deliver(entry);
       } catch (error) {
-        // The outcome is unknown, so the entry keeps its `session`. If the login has ended, `sync` stops the outbox.
+        // If the login has ended, `sync` stops the outbox.
         await Promise.all([this.feed.sync(), pause(RETRY_MS)]);
         const isTransient = error instanceof OutcomeUnknown || error instanceof CallError || isRefused(error, ChatErrorCode.NOT_LOGGED_IN);
         if (isTransient || this.#isStopped) continue;
         if (entry.change.kind === "readUpTo") this.remove(entry.key);
-        else this.#update(entry.key, { error: explain(error) });
+        else this.#fail(entry.key, explain(error), this.entries.value.some(({ key, session }) => key === entry.key && session !== undefined));
       }
     }
     this.#isBusy[lane] = false;
   }
 
-  /** Makes one attempt. Throws if its outcome is unknown. */
+  /** Makes one attempt. Throws if another attempt must follow. */
   async #deliver(entry: Entry) {
-    const { key, change, place } = entry;
-    const { trace, isDoubtful } = await findEarlierAttempt(this.client, this.store.account, entry);
-    if (trace) return this.#acknowledge(key, trace.conversation, trace.id);
-    if (isDoubtful) return this.#update(key, { isDoubtful, error: "No response arrived, and it may have been changed or deleted since. Please check." });
-    if (this.#isStopped) return;
-    const { session } = this.client;
-    // The feed may not have the last message yet. If that message is equal, a search must not find it instead.
-    const newest = this.feed.newest();
-    this.#update(key, { session: hex(session.id), logIndex: session.seen, sentAfter: newest > this.#lastSent ? newest : this.#lastSent });
-    if (!this.#has(key)) return;
+    const { key, change, place, session, sequence, executedIn } = entry;
+    if (executedIn !== undefined) return this.#acknowledge(key, executedIn);
+    if (session && !sequence) return this.#fail(key, NO_RESPONSE, true);
     try {
-      const file = fileOf(entry);
-      if (file && !(await this.#upload(key, file, session))) return;
-      const execute = () => this.client.executeOnce(...requestOf(change, place), session);
-      let result = await execute();
-      while (result?.$typeName === "chat.v1.Marked" && result.more) result = await execute();
-      if (result?.$typeName === "chat.v1.Sent") return await this.#acknowledge(key, result.conversation, result.messageId);
+      const result = await (session && sequence ? this.#repeat(entry, session, sequence) : this.#send(entry));
+      if (result?.$typeName === "chat.v1.Sent") return await this.#acknowledge(key, result.conversation);
       await this.#acknowledge(key, result?.$typeName === "chat.v1.Conversation" ? result.id : place.id);
     } catch (error) {
-      if (error instanceof Refused && error.code !== ChatErrorCode.NOT_LOGGED_IN) {
-        if (isMoot(change, error.code)) return this.#acknowledge(key, place.id);
-        // An earlier attempt may have left no trace: the feed omits groups that the account has left, and a full chat
-        // stores no notices.
-        const isDoubtful = entry.session !== undefined && (error.code === ChatErrorCode.NO_SUCH_CONVERSATION || change.kind === "removeMember");
-        this.#update(key, { error: error.message, isDoubtful, session: isDoubtful ? entry.session : undefined });
-      } else if (error instanceof FileLost || (error instanceof CallError && error.isRejection)) {
-        this.#update(key, { error: error.message, session: undefined });
-      } else throw error;
+      if (error instanceof Withdrawn) return;
+      if (isRefused(error, ChatErrorCode.NOT_LOGGED_IN)) {
+        this.#update(key, { session: undefined, sequence: undefined });
+        throw error;
+      }
+      if (error instanceof Refused && isMoot(change, error.code)) return this.#acknowledge(key, place.id);
+      if (error instanceof Refused || error instanceof FileLost || (error instanceof CallError && error.isRejection)) return this.#fail(key, error.message);
+      if (session && error instanceof CallError && !error.isTemporary && !error.isRefusal) return this.#fail(key, NO_RESPONSE, true);
+      throw error;
     }
   }
 
-  async #acknowledge(key: string, conversation: bigint, messageId = 0n) {
-    if (messageId > this.#lastSent) this.#lastSent = messageId;
+  /** Repeats a request with the session and the number of its first attempt. */
+  async #repeat({ change, place }: Entry, session: string, sequence: bigint) {
+    // Otherwise the current session could give the same number to another request.
+    if (session === hex(this.client.session.id)) await this.client.renew(this.client.session).catch(asTransient);
+    return this.client.repeat(fromHex(session), sequence, ...requestOf(change, place));
+  }
+
+  /** Sends a change that no session has executed, or a read mark, which may be executed twice. */
+  async #send({ key, change, place }: Entry) {
+    const request = requestOf(change, place);
+    const isMark = change.kind === "readUpTo" || change.kind === "readMany";
+    // Wait until a node confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
+    if (!isMark) await this.client.query({ case: "whoAmI", value: {} }, "loggedIn").catch(asTransient);
+    const { session } = this.client;
+    const numbered = (sequence: bigint) => {
+      if (!isMark) this.#update(key, { session: hex(session.id), sequence, sentAfter: this.feed.newest() });
+      if (this.#isStopped || !this.#has(key)) throw new Withdrawn();
+    };
+    try {
+      if (change.kind === "post" && change.file) await this.#upload(key, change.file, session);
+      let result = await execute(session, ...request, numbered);
+      while (result?.$typeName === "chat.v1.Marked" && result.more) result = await execute(session, ...request);
+      return result;
+    } catch (error) {
+      // It is unknown whether the session has used the request's number, so no other request may follow in it.
+      if (error instanceof CallError && !error.isRejection) await this.client.renew(session).catch(asTransient);
+      throw error;
+    }
+  }
+
+  async #acknowledge(key: string, conversation: bigint) {
+    // Store this at once, because the session's next request lets the cluster delete the outcome.
+    this.#update(key, { executedIn: conversation });
     await this.feed.sync();
     const done = this.#callbacks.get(key);
     this.remove(key);
     if (!this.#isStopped) done?.(conversation);
   }
 
-  /** Uploads a file for the next message of the session. Returns false if the entry was removed meanwhile. */
+  /** Uploads a file for the next message of the session. Throws `Withdrawn` if the entry was removed meanwhile. */
   async #upload(key: string, file: LocalFile, session: Session) {
     const content = await (await contentOf(file))?.arrayBuffer().catch(() => undefined);
     if (!content) throw new FileLost(`This browser no longer has ${file.name}. Please choose it again.`);
     for (let offset = 0, bytes = PART_BYTES.min; offset < content.byteLength; ) {
+      if (this.#isStopped || !this.#has(key)) throw new Withdrawn();
       this.upload.value = { key, bytes: offset };
       const data = new Uint8Array(content).subarray(offset, offset + bytes);
       const began = Date.now();
       await this.client.executeOnce({ case: "upload", value: { offset: BigInt(offset), data } }, "uploaded", session);
-      if (this.#isStopped || !this.#has(key)) return false;
       const isFast = Date.now() - began < PART_MS;
       bytes = isFast ? Math.min(bytes * 2, PART_BYTES.max) : Math.max(bytes / 2, PART_BYTES.min);
       offset += data.length;
     }
     this.upload.value = { key, bytes: content.byteLength };
-    return true;
   }
 }
 
 const fileOf = ({ change }: Entry) => (change.kind === "post" ? change.file : undefined);
+
+/** Rethrows the error of a login, so that it isn't mistaken for the outcome of a change. */
+function asTransient(): never {
+  throw new OutcomeUnknown();
+}
+
+/**
+ * Without Web Locks, a suspended tab seems to be closed, and may still send the entries that it hasn't released. That
+ * is harmless only for read marks, and for requests that have their number.
+ */
+function adopted(entry: Entry): Entry {
+  const { change, session, error, isReleased } = entry;
+  if (hasWebLocks() || isReleased || session !== undefined || error !== undefined || change.kind === "readUpTo") return entry;
+  return { ...entry, error: "It waited in a tab that doesn't respond. Please check.", isUnknown: true };
+}

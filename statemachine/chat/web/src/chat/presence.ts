@@ -81,12 +81,9 @@ export class Contacts {
     this.client.notify({ case: "typingIn", value: { conversation } });
   }
 
-  leave() {
+  leave(keepsSession: boolean) {
     clearInterval(this.#timer);
-    this.client.leave({
-      case: "announce",
-      value: { presence: Presence.GONE, to: this.names().slice(0, NAMES_MAX), asks: false },
-    });
+    this.client.leave({ case: "announce", value: { presence: Presence.GONE, to: this.names().slice(0, NAMES_MAX), asks: false } }, keepsSession);
   }
 
   #announce(to: string[], asks: boolean) {

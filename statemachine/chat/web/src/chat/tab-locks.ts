@@ -8,9 +8,11 @@ const ANSWER_MS = 500;
 /** How long `tryLock` holds a lock. Each tab caches the local storage, and must have seen the holder's changes by then. */
 const HOLD_MS = 5_000;
 
+export const hasWebLocks = () => navigator.locks !== undefined;
+
 /** Holds a lock until the returned function is called. */
 export function holdLock(name: string): () => void {
-  if (navigator.locks) {
+  if (hasWebLocks()) {
     const { promise, resolve } = Promise.withResolvers<void>();
     void navigator.locks.request(name, {}, () => promise);
     return resolve;
@@ -23,7 +25,7 @@ export function holdLock(name: string): () => void {
 /** Takes a lock for `HOLD_MS`. Returns false if it is held already. */
 export function tryLock(name: string): Promise<boolean> {
   const { promise, resolve } = Promise.withResolvers<boolean>();
-  if (navigator.locks) {
+  if (hasWebLocks()) {
     void navigator.locks.request(name, { ifAvailable: true }, (lock) => {
       resolve(lock !== null);
       return lock && new Promise((release) => setTimeout(release, HOLD_MS));

@@ -36,31 +36,36 @@ export class Session {
 
   /**
    * Executes a request after all earlier ones. It is repeated with the same number until a node responds, so it is
-   * executed exactly once.
+   * executed exactly once. `numbered` gets that number before the request is sent, and may throw to withdraw it.
    */
-  execute(request: Uint8Array): Promise<Uint8Array> {
+  execute(request: Uint8Array, numbered?: (sequence: bigint) => void): Promise<Uint8Array> {
     return this.#requests.run(async () => {
-      const sequence = this.#next;
-      const numbered = { sessionId: this.id, sequence, ackedBelow: sequence, request };
-      const outcome = await call((node, options) => {
-        // During an outage, no node learns of `leave`, and would execute what the user has discarded.
-        if (this.#isClosed) throw new CallError("SESSION_EXPIRED", "The page has closed the session.");
-        return node.execute(numbered, options);
-      }).catch((error) => {
+      numbered?.(this.#next);
+      const response = await this.send(this.id, this.#next, request).catch((error) => {
         // A trap of the module is a stored outcome, so the next request needs another number.
         if (error.reason === "MODULE_TRAPPED") this.#next += 1n;
         throw error;
       });
       this.#next += 1n;
-      this.saw(outcome.logIndex);
-      return outcome.response;
+      return response;
     });
   }
 
+  /** Sends a numbered request until a node responds. It may be another session's: if it was executed, this returns the stored outcome. */
+  async send(sessionId: Uint8Array, sequence: bigint, request: Uint8Array): Promise<Uint8Array> {
+    const outcome = await call((node, options) => {
+      // During an outage, no node learns of `leave`, and would execute what the user has discarded.
+      if (this.#isClosed) throw new CallError("SESSION_EXPIRED", "The page has closed the session.");
+      return node.execute({ sessionId, sequence, ackedBelow: sequence, request }, options);
+    });
+    this.saw(outcome.logIndex);
+    return outcome.response;
+  }
+
   /** Executes a query. Its result includes all changes that this page has seen. */
-  async query(request: Uint8Array, { patienceMs = QUERY_MS, consistency = Consistency.SESSION } = {}): Promise<Uint8Array> {
+  async query(request: Uint8Array, { patienceMs = QUERY_MS } = {}): Promise<Uint8Array> {
     const { id: sessionId, lineage, seen: minLogIndex } = this;
-    const query = { request, consistency, minLogIndex, sessionId, lineage };
+    const query = { request, consistency: Consistency.SESSION, minLogIndex, sessionId, lineage };
     const answer = await call((node, options) => node.query(query, options), patienceMs);
     this.saw(answer.logIndex);
     return answer.response;
@@ -75,12 +80,12 @@ export class Session {
     learn(nodeAddresses);
   }
 
-  /** Sends a last query while the page is closing, and closes the session. Doesn't wait for either. */
-  leave(lastQuery: Uint8Array) {
+  /** Sends a last query while the page is closing, and closes the session unless it `staysOpen`. Doesn't wait for either. */
+  leave(lastQuery: Uint8Array, staysOpen: boolean) {
     this.#isClosed = true;
     const node = keepaliveClient(currentNode());
     void node.query({ request: lastQuery, consistency: Consistency.LOCAL, sessionId: this.id }).catch(() => {});
-    void node.closeSession({ sessionId: this.id }).catch(() => {});
+    if (!staysOpen) void node.closeSession({ sessionId: this.id }).catch(() => {});
     this.forget();
   }
 
@@ -88,9 +93,4 @@ export class Session {
   forget() {
     clearInterval(this.#timer);
   }
-}
-
-/** Closes an earlier session. Requests that it hasn't executed by then will never be executed. */
-export async function closeSession(sessionId: Uint8Array) {
-  await call((node, options) => node.closeSession({ sessionId }, options));
 }

@@ -33,7 +33,7 @@ export const Changes = ({ chat, entries, takeBack }: Props) =>
 
 /** Says why an entry has failed, and offers what the user can do about it. */
 export function Failure({ chat, entry, takeBack }: Omit<Props, "entries"> & { entry: Entry }) {
-  const { key, change, place, error = "", session } = entry;
+  const { key, change, place, error = "", isUnknown } = entry;
   const element = useRef<HTMLParagraphElement>(null);
   useLayoutEffect(() => void (change.kind !== "post" && element.current?.scrollIntoView({ block: "nearest" })), []);
   const done = change.kind === "post" ? "sent" : "done";
@@ -41,7 +41,7 @@ export function Failure({ chat, entry, takeBack }: Omit<Props, "entries"> & { en
   const canRetry = chat.outbox.canRetry(entry);
   return (
     <p ref={element} class="error" role="alert">
-      {session ? `It is unknown whether this was ${done}` : `Not ${done}`}: {visible(error)}{" "}
+      {isUnknown ? `It is unknown whether this was ${done}` : `Not ${done}`}: {visible(error)}{" "}
       {canRetry && target && (
         <button type="button" class="link" onClick={() => chat.outbox.retry(key, target)}>
           Try again

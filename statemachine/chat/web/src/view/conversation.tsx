@@ -74,7 +74,7 @@ export function Conversation({ chat, about, name, message: linked }: { chat: Cha
   };
   const takeBack = about?.isDeleted ? undefined : (entry: Entry) => returnToDraft(chat, place, entry);
   // A refused file stays in the conversation, where the user can send it again after freeing space.
-  const refused = posts.find(({ error, session, change }) => error !== undefined && !session && change.kind === "post" && !change.file);
+  const refused = posts.find(({ error, isUnknown, change }) => error !== undefined && !isUnknown && change.kind === "post" && !change.file);
   const changeList = <Changes {...{ chat, takeBack }} entries={changes} />;
   const Details = about?.isGroup ? GroupDetails : ContactDetails;
   return (

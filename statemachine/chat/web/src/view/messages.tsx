@@ -4,7 +4,6 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Chat } from "../chat/chat";
 import type { Entry } from "../chat/outbox";
 import type { Timeline } from "../chat/timeline";
-import { isTraceOf } from "../chat/trace";
 import type { Message } from "../generated/chat/v1/chat_pb";
 import type { Action } from "./action";
 import { Icon } from "./icons";
@@ -73,7 +72,7 @@ export function Messages({ chat, timeline, posts, status, navigation, show, read
     sent.current = posts.length;
   }, [posts.length]);
   // The feed may have a message before its response arrives.
-  const pending = posts.filter((entry) => entry.error !== undefined || !messages.some((message) => isTraceOf(entry, message, chat.account)));
+  const pending = posts.filter((entry) => entry.error !== undefined || !messages.some((message) => looksLike(entry, message, chat.account)));
 
   const press = (event: KeyboardEvent) => {
     const row = (event.target as Element).closest(".message, .messages")!;
@@ -135,6 +134,10 @@ export function Messages({ chat, timeline, posts, status, navigation, show, read
     </div>
   );
 }
+
+/** Whether a message looks like an entry in flight. It only hides the entry's row: the response decides the outcome. */
+const looksLike = ({ change, session, sentAfter = 0n }: Entry, { id, from, notice, text, file }: Message, account: string) =>
+  session !== undefined && change.kind === "post" && id > sentAfter && from === account && !notice && text === change.text && file?.name === change.file?.name;
 
 interface RowsProps {
   messages: readonly Message[];

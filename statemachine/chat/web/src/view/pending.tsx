@@ -55,8 +55,6 @@ function Row({ chat, entry, isContinued, takeBack }: Omit<Props, "entries"> & { 
 function Upload({ chat, entry, file }: { chat: Chat; entry: Entry; file: LocalFile }) {
   const { key, bytes } = chat.outbox.upload.value;
   const uploaded = key === entry.key ? bytes : 0;
-  // After the last part, or in an earlier session, the message may have been sent already.
-  const canCancel = key === entry.key ? uploaded < file.size : entry.session === undefined;
   return (
     <div class="upload">
       <Icon name="file" />
@@ -65,7 +63,7 @@ function Upload({ chat, entry, file }: { chat: Chat; entry: Entry; file: LocalFi
         {!entry.error && <progress max={file.size} value={uploaded} aria-label="Uploaded" />}
         <small hidden={file.size === 0}>{entry.error ? sizeText(file.size) : `${sizeText(uploaded)} of ${sizeText(file.size)}`}</small>
       </span>
-      {!entry.error && canCancel && (
+      {!entry.error && !entry.session && (
         <button type="button" onClick={() => chat.outbox.remove(entry.key)}>
           Cancel
         </button>

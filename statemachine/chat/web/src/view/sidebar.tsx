@@ -125,7 +125,7 @@ function Row({ about, account, hasFailure }: { about: Conversation; account: str
         </span>
         {last && <time>{shortText(dateOf(last.timeUs))}</time>}
         <span class="preview">
-          {hasFailure ? <span class="failed">Something wasn't sent</span> : isTyping ? <em>typing…</em> : last && <bdi>{sender + visible(summary(last, account))}</bdi>}
+          {hasFailure ? <span class="failed">Something wasn't confirmed</span> : isTyping ? <em>typing…</em> : last && <bdi>{sender + visible(summary(last, account))}</bdi>}
         </span>
         {unread > 0 && (
           <span

@@ -45,12 +45,13 @@ for (const hasLocks of [true, false]) {
 
   test(`two tabs that open at the same instant send a closed tab's messages once, ${how}`, async (t) => {
     const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks });
-    await page.close();
+    // Close it as a user does, so that the page gets `pagehide`.
+    await Promise.all([page.waitForEvent("close"), page.close({ runBeforeUnload: true })]);
     // Each tab has a cache of the local storage, which learns late of another tab's changes. This makes it later.
     await page.context().addInitScript(() => {
       const { removeItem } = Storage.prototype;
       Storage.prototype.removeItem = function (key) {
-        if (key.includes(" outbox ") && !Object.hasOwn(window, "isLate")) Object.assign(window, { isLate: setTimeout(() => removeItem.call(this, key), 2_000) });
+        if (key.includes(" outbox ") && key in this && !Object.hasOwn(window, "isLate")) Object.assign(window, { isLate: setTimeout(() => removeItem.call(this, key), 2_000) });
         else removeItem.call(this, key);
       };
     });
@@ -72,15 +73,42 @@ for (const hasLocks of [true, false]) {
   });
 }
 
-test("a tab that was suspended doesn't send the messages that another tab has adopted meanwhile", async (t) => {
-  const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks: false });
+/** Suspends a tab. Returns a function that wakes it. */
+async function suspend(page: Page) {
   const debug = await page.context().newCDPSession(page);
   await debug.send("Debugger.enable");
   await Promise.all([new Promise((resolve) => debug.once("Debugger.paused", resolve)), debug.send("Debugger.pause")]);
+  return () => debug.send("Debugger.resume");
+}
+
+test("a tab that was suspended doesn't send the messages that another tab has adopted meanwhile", async (t) => {
+  const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks: false });
+  const wake = await suspend(page);
   line.mend();
   const other = await openTab();
-  await message(other, "three").waitFor();
-  await debug.send("Debugger.resume");
+  for (const text of TEXTS) {
+    await button(other.locator(".pending", { has: other.getByText(text, { exact: true }), hasText: "It is unknown" }), "Try again").click();
+    await message(other, text).waitFor();
+  }
+  await wake();
+  deepEqual(await arrived(page, other), TEXTS);
+});
+
+test("messages are sent once if a suspended tab wakes before it learns that another tab has adopted them", async (t) => {
+  const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks: false });
+  const wake = await suspend(page);
+  // The removal of the adopted outbox doesn't reach the suspended tab's cache of the local storage.
+  await page.context().addInitScript(() => {
+    const { removeItem } = Storage.prototype;
+    Storage.prototype.removeItem = function (key) {
+      if (key.includes(" outbox ") && key in this && !Object.hasOwn(window, "isLate")) Object.assign(window, { isLate: true });
+      else removeItem.call(this, key);
+    };
+  });
+  line.mend();
+  const other = await openTab();
+  await shows(other, "three");
+  await wake();
   deepEqual(await arrived(page, other), TEXTS);
 });
 
