@@ -11,6 +11,7 @@ import { type Change, NOWHERE } from "../src/chat/change";
 import type { Action } from "../src/chat/client";
 import { holdFile } from "../src/chat/local-files";
 import { eraseStore } from "../src/chat/store";
+import { loadOutbox, saveOutbox } from "../src/chat/unsent";
 import { ChatRequestSchema } from "../src/generated/chat/v1/chat_pb";
 import { hex } from "../src/hex";
 import { ME, withThreeUnread } from "./world";
@@ -181,6 +182,25 @@ test("a message without a response isn't called unsent after the restore of a ba
   await flush();
   deepEqual(world.chat.outbox.entries.value.map(({ isUnknown }) => isUnknown), [true]);
 });
+
+for (const wasSent of [false, true]) {
+  test(`a suspended tab sends a message once that it adopts back from a tab that has ${wasSent ? "sent it" : "only held it"}`, async () => {
+    const { world, team, until, flush, post, sent, errors } = await inTeam();
+    await world.advance(20_000);
+    world.cluster.isCutOff = true;
+    post("mine");
+    // Another tab adopts the outbox, and is closed before this tab notices.
+    const { store } = world.chat;
+    const [entry] = loadOutbox(store);
+    if (wasSent) world.request(ME, { case: "post", value: { conversation: team.id, text: "mine" } });
+    saveOutbox(store, [{ ...entry, executedIn: wasSent ? team.id : undefined }], "closed");
+    saveOutbox(store, []);
+    await until(() => loadOutbox(store, "closed").length === 0);
+    world.cluster.isCutOff = false;
+    await flush();
+    deepEqual([sent(), errors()], [["mine"], []]);
+  });
+}
 
 test("a change that repeats a pending one is dropped, but an equal text is sent", async () => {
   const { world, flush, post, sent } = await inTeam();

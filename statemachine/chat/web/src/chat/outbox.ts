@@ -61,7 +61,7 @@ interface Follower {
 
 /** The content of a file can't be read, so its message can't be sent. */
 class FileLost extends Error {}
-/** The entry was removed, or the outbox stopped, before the request was sent. */
+/** The entry was removed or replaced, or the outbox stopped, before the request was sent. */
 class Withdrawn extends Error {}
 
 export class Outbox {
@@ -146,8 +146,11 @@ export class Outbox {
 
   async #adopt() {
     await adoptOutboxes(this.store, (entries) => {
-      if (!this.#isStopped) this.#set([...this.#validated(entries.map(adopted)), ...this.entries.value]);
-      return !this.#isStopped;
+      if (this.#isStopped) return false;
+      // First drop the entries that this tab has lost to another tab. Otherwise `#set` would also drop those that return.
+      this.#set(this.entries.value);
+      this.#set([...this.#validated(entries.map(adopted)), ...this.entries.value]);
+      return true;
     });
     this.#run();
   }
@@ -238,13 +241,16 @@ export class Outbox {
   }
 
   /** Sends a change that no session has executed, or a read mark, which may be executed twice. */
-  async #send({ key, change, place }: Entry) {
+  async #send(entry: Entry) {
+    const { key, change, place } = entry;
     const request = requestOf(change, place);
     const isMark = change.kind === "readUpTo" || change.kind === "readMany";
     // Wait until a node confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
     if (!isMark) await this.client.query({ case: "whoAmI", value: {} }, "loggedIn").catch(asTransient);
     const { session } = this.client;
     const numbered = (sequence: bigint) => {
+      // If the entry has been in another tab meanwhile, that tab may have sent it.
+      if (!this.entries.value.includes(entry)) throw new Withdrawn();
       if (!isMark) this.#update(key, { session: hex(session.id), sequence, sentAfter: this.feed.newest() });
       if (this.#isStopped || !this.#has(key)) throw new Withdrawn();
     };

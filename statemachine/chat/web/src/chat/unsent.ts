@@ -3,7 +3,7 @@
 import { randomName } from "../hex";
 import type { Entry } from "./outbox";
 import { legacyOutboxes, type Store } from "./store";
-import { holdLock, tryLock } from "./tab-locks";
+import { claim, hasWebLocks, holdLock, tryLock } from "./tab-locks";
 
 const tab = randomName();
 const OUTBOX = "outbox ";
@@ -47,8 +47,13 @@ export async function adoptOutboxes(store: Store, adopt: (entries: Entry[]) => b
     if (stored && adopt(JSON.parse(stored).items.map(fromLegacy))) localStorage.removeItem(key);
   }
   for (const other of store.namesAfter(OUTBOX)) {
-    // Read the entries after `tryLock`, because another tab may have adopted them meanwhile.
-    if (other !== tab && (await tryLock(outboxLock(store, other))) && adopt(loadOutbox(store, other))) saveOutbox(store, [], other);
+    if (other === tab || !(await tryLock(outboxLock(store, other)))) continue;
+    // Without Web Locks, `tryLock` can succeed in two tabs. Only the tab that claims an entry gets it as released.
+    const nameOf = ({ key }: Entry) => `${other} ${key}`;
+    const claimed = hasWebLocks() ? undefined : await claim(loadOutbox(store, other).filter(({ isReleased }) => isReleased).map(nameOf));
+    // Read the entries after all waits, because another tab may have adopted them meanwhile.
+    const entries = loadOutbox(store, other).map((entry) => (!claimed || claimed.includes(nameOf(entry)) ? entry : { ...entry, isReleased: false }));
+    if (adopt(entries)) saveOutbox(store, [], other);
   }
 }
 

@@ -73,6 +73,24 @@ for (const hasLocks of [true, false]) {
   });
 }
 
+test("without Web Locks, two tabs that don't hear each other send a closed tab's messages once", async (t) => {
+  const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks: false });
+  await Promise.all([page.waitForEvent("close"), page.close({ runBeforeUnload: true })]);
+  // Each tab seems suspended to the other one, and the removal of the outbox doesn't reach the other tab's cache.
+  await page.context().addInitScript(() => {
+    BroadcastChannel.prototype.postMessage = () => {};
+    const { removeItem } = Storage.prototype;
+    Storage.prototype.removeItem = function (key) {
+      if (key.includes(" outbox ") && this.getItem(key)?.includes('"isReleased":true')) return;
+      removeItem.call(this, key);
+    };
+  });
+  line.mend();
+  const first = await openTab();
+  await message(first, "three").waitFor();
+  deepEqual(await arrived(await openTab()), TEXTS);
+});
+
 /** Suspends a tab. Returns a function that wakes it. */
 async function suspend(page: Page) {
   const debug = await page.context().newCDPSession(page);
