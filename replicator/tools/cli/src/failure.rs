@@ -7,7 +7,7 @@ use replicator_client::{Error, OperatorSecret};
 use replicator_node::{RecoveryError, RestoreError, StartError};
 use replicator_offline::{FixtureError, OfflineError};
 use replicator_proto::{
-    REFUSED_KEY, WAITING_KEY,
+    REFUSED_KEY,
     replicator::v1::{self as pb, ErrorReason},
 };
 use replicator_storage::StorageError;
@@ -105,7 +105,7 @@ pub(crate) fn is_outcome_unknown(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     match pb::Error::of(status).map(|error| error.reason()) {
         Some(reason) => matches!(reason, ErrorReason::OutcomeUnknown | ErrorReason::NodeHalted),
-        None if [REFUSED_KEY, WAITING_KEY].into_iter().any(|key| status.metadata().contains_key(key)) => false,
+        None if status.metadata().contains_key(REFUSED_KEY) => false,
         None => matches!(status.code(), Cancelled | DeadlineExceeded | Internal | Unavailable | Unknown),
     }
 }
@@ -202,12 +202,10 @@ mod tests {
         assert!(!is_unknown(Status::failed_precondition("the module is in use").into()));
         assert!(!is_unknown(Error::Rpc(Box::new(Status::not_found("no such module"))).into()));
         assert!(!is_unknown(anyhow::anyhow!("sold out")));
-        for key in [REFUSED_KEY, WAITING_KEY] {
-            let mut status = Status::unavailable("can't make n3 the primary");
-            assert!(is_unknown(status.clone().into()));
-            status.metadata_mut().insert(key, 1.into());
-            assert!(!is_unknown(status.into()), "{key}");
-        }
+        let mut status = Status::unavailable("can't make n3 the primary");
+        assert!(is_unknown(status.clone().into()));
+        status.metadata_mut().insert(REFUSED_KEY, 1.into());
+        assert!(!is_unknown(status.into()));
     }
 
     #[test]
