@@ -91,7 +91,7 @@ async fn first_table(cluster: &Cluster) -> Result<Value> {
         curl(&["--json", &body.to_string(), &format!("{session}api/{path}")]).await?.json()
     };
     let began = Instant::now();
-    let state = post("state", json!({})).await?;
+    let state = post("state", json!({})).await?["output"].take();
     let page = post("rows", json!({ "state": state["id"], "collection": "orders", "selection": {}, "limit": 50 }));
     let page = page.await?;
     report("the console's first table", began.elapsed(), "");
