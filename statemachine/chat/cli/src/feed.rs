@@ -199,7 +199,7 @@ struct Follower {
     conversations: Option<BTreeMap<u64, chat::Conversation>>,
     /// The established subscription to the session and the topics of `conversations`.
     subscription: Option<Subscription>,
-    /// The messages that were taken from events, and aren't delivered yet. `list` is past them.
+    /// New messages from events that aren't in an [`Update`] yet. `list.received` already includes them.
     taken: Vec<chat::Change>,
     /// What `list.received` was before the messages in `taken`.
     received_before_taken: Vec<chat::Received>,
@@ -279,7 +279,7 @@ impl Follower {
         match position::take(&mut self.list, message.conversation, message.id, previous_id) {
             Fit::Delivered => {}
             Fit::Taken => {
-                // All members of a group get the same event.
+                // All members of a group get the same event, so its `unread` is always false.
                 message.unread |= conversation.is_group && message.from != self.account.name;
                 self.taken.push(change(ChangeKind::New, message));
             }

@@ -43,7 +43,7 @@ pub(super) fn take(position: &mut ListChanges, conversation: u64, id: u64, previ
     Fit::Taken
 }
 
-/// Removes the messages that were taken from events from `page`, and returns the position with the cursor `next`.
+/// Removes the new messages that events have already delivered from `page`. Returns the query for the changes after `next`.
 pub(super) fn pass(position: &ListChanges, page: &mut Changes, next: ChangeCursor) -> ListChanges {
     page.changes.retain(|change| {
         change.kind() != ChangeKind::New || !has_delivered(position, change.conversation, change.message_id)

@@ -96,7 +96,7 @@ pub(super) async fn talk(global: &Global) -> Result<()> {
     let spare_rows = if view.is_terminal() { u64::from(next.page_size).saturating_sub(unread) } else { u64::MAX };
     let last = (spare_rows > 0).then(|| inbox::last_received(spare_rows.min(commands::HISTORY.into()) as u32));
     let live = Connection::start(&account, last, next.clone(), &view);
-    // A process that was killed may have left marks.
+    // A killed `chat` may have saved read marks with the login without sending them.
     let marks_due = (!account.login.unmarked.is_empty() && !account.login.unresolved).then(Instant::now);
     // A terminal handles its signals itself, as it must leave raw mode.
     let mut interrupt = (!view.is_terminal()).then(Interrupt::catch).transpose()?;
