@@ -1,5 +1,7 @@
 // What the page's modules use of a browser when they are loaded. Import this before them.
 
+import "fake-indexeddb/auto";
+
 /** As in browsers, the items are the only enumerable properties. */
 class MemoryStorage {
   [key: string]: unknown;

@@ -33,7 +33,9 @@ export function simulate(seed: number) {
   /** Runs the timers of the next `ms`, and after each one all promises that are ready. */
   return async (ms: number) => {
     for (const end = now + ms; ; ) {
-      await new Promise(setImmediate);
+      // fake-indexeddb works in immediates. Finish them all, so that no virtual time passes during a transaction.
+      do await new Promise(setImmediate);
+      while (process.getActiveResourcesInfo().includes("Immediate"));
       const [id, timer] = [...timers].reduce((a, b) => (b[1].due < a[1].due ? b : a), [0, { due: end, run: () => {} }]);
       now = timer.due;
       if (id === 0) return;

@@ -6,15 +6,17 @@ import { deepEqual, equal, ok } from "node:assert/strict";
 import { test } from "node:test";
 
 import { fromBinary } from "@bufbuild/protobuf";
+import { clear, createStore } from "idb-keyval";
 
 import { type Change, NOWHERE } from "../src/chat/change";
 import type { Action } from "../src/chat/client";
 import { holdFile } from "../src/chat/local-files";
+import type { Entry } from "../src/chat/outbox";
 import { eraseStore } from "../src/chat/store";
-import { loadOutbox, saveOutbox } from "../src/chat/unsent";
+import { StoredOutbox } from "../src/chat/unsent";
 import { ChatRequestSchema } from "../src/generated/chat/v1/chat_pb";
 import { hex } from "../src/hex";
-import { ME, withThreeUnread } from "./world";
+import { ME, withThreeUnread, type World } from "./world";
 
 /** Opens a page that is in the group `team`. */
 async function inTeam() {
@@ -49,7 +51,28 @@ async function inTeam() {
     await until(() => world.cluster.isCutOff);
   };
   const errors = () => world.chat.outbox.entries.value.map(({ error }) => error);
-  return { world, team, ids, until, flush, add, post, own, sent, atRequest, loseResponse, errors };
+  const unknowns = () => world.chat.outbox.entries.value.map(({ isUnknown }) => isUnknown);
+  /** Copies the local storage. Returns a function that crashes the browser, which loses all later writes, and opens the page again. */
+  const flushStorage = () => {
+    const flushed = { ...localStorage };
+    return async () => {
+      world.chat.close();
+      localStorage.clear();
+      Object.assign(localStorage, flushed);
+      await world.load();
+      await flush();
+    };
+  };
+  /** Lets another tab take the page's outbox, and close with `entry`. Waits until the page has adopted that. */
+  const adoptBack = async (entry: Entry) => {
+    const { store } = world.chat;
+    for (const name of store.namesAfter("outbox ")) store.set(`outbox ${name}`, undefined);
+    const other = new StoredOutbox(store);
+    other.save([entry]);
+    other.release();
+    await until(() => other.load().length === 0);
+  };
+  return { world, team, ids, until, flush, add, post, own, sent, atRequest, loseResponse, errors, unknowns, flushStorage, adoptBack };
 }
 
 const photo = new File([new Uint8Array(40_000)], "photo.jpg");
@@ -185,22 +208,114 @@ test("a message without a response isn't called unsent after the restore of a ba
 
 for (const wasSent of [false, true]) {
   test(`a suspended tab sends a message once that it adopts back from a tab that has ${wasSent ? "sent it" : "only held it"}`, async () => {
-    const { world, team, until, flush, post, sent, errors } = await inTeam();
+    const { world, team, adoptBack, flush, post, sent, errors } = await inTeam();
     await world.advance(20_000);
     world.cluster.isCutOff = true;
     post("mine");
     // Another tab adopts the outbox, and is closed before this tab notices.
-    const { store } = world.chat;
-    const [entry] = loadOutbox(store);
+    const [entry] = world.chat.outbox.entries.value;
     if (wasSent) world.request(ME, { case: "post", value: { conversation: team.id, text: "mine" } });
-    saveOutbox(store, [{ ...entry, executedIn: wasSent ? team.id : undefined }], "closed");
-    saveOutbox(store, []);
-    await until(() => loadOutbox(store, "closed").length === 0);
+    await adoptBack({ ...entry, executedIn: wasSent ? team.id : undefined });
     world.cluster.isCutOff = false;
     await flush();
     deepEqual([sent(), errors()], [["mine"], []]);
   });
 }
+
+for (const [when, close] of Object.entries({
+  "it was queued": undefined,
+  "its page was closed": (world: World) => world.chat.close(),
+})) {
+  test(`a sent message isn't sent again if a crash loses all writes since ${when}`, async () => {
+    const { world, team, flush, post, sent, unknowns, flushStorage } = await inTeam();
+    post("once");
+    close?.(world);
+    const crash = flushStorage();
+    if (close) await world.load();
+    await flush();
+    deepEqual(sent(), ["once"]);
+    await crash();
+    deepEqual([sent(), unknowns()], [["once"], [true]]);
+    // The doubt outlasts a reload, and only the user ends it.
+    await world.load();
+    await flush();
+    deepEqual([sent(), unknowns()], [["once"], [true]]);
+    world.chat.outbox.retry(world.chat.outbox.entries.value[0].key, team);
+    await flush();
+    deepEqual([sent(), unknowns()], [["once", "once"], []]);
+  });
+}
+
+test("a refused message that the user has sent again isn't called unsent after a crash", async () => {
+  const { world, team, flush, post, sent, unknowns, flushStorage } = await inTeam();
+  world.request("ann", { case: "removeMember", value: { conversation: team.id, account: ME } });
+  post("once");
+  await flush();
+  deepEqual(unknowns(), [false]);
+  const crash = flushStorage();
+  world.request("ann", { case: "invite", value: { conversation: team.id, accounts: [ME] } });
+  world.chat.outbox.retry(world.chat.outbox.entries.value[0].key, team);
+  await flush();
+  await crash();
+  deepEqual([sent(), unknowns()], [["once"], [true]]);
+});
+
+test("a numbered message is confirmed after a crash", async () => {
+  const { post, sent, loseResponse, errors, flushStorage } = await inTeam();
+  post("once");
+  await loseResponse("post");
+  await flushStorage()();
+  deepEqual([sent(), errors()], [["once"], []]);
+});
+
+for (const isReleased of [false, true]) {
+  test(`of two tabs that get NOT_LOGGED_IN for a request of a ${isReleased ? "closed" : "running"} tab, one sends the message`, async () => {
+    const { world, until, flush, post, sent, atRequest, unknowns, flushStorage } = await inTeam();
+    post("once");
+    atRequest("post", () => {
+      world.logOutPage();
+      world.cluster.isCutOff = true;
+    });
+    await until(() => world.cluster.isCutOff);
+    if (isReleased) world.chat.close();
+    // The second tab has this copy in its cache of the local storage.
+    const openSecondTab = flushStorage();
+    if (isReleased) await world.load();
+    world.cluster.isCutOff = false;
+    await flush();
+    deepEqual([sent(), unknowns()], [["once"], []]);
+    await openSecondTab();
+    deepEqual([sent(), unknowns()], [["once"], [true]]);
+  });
+}
+
+test("a late NOT_LOGGED_IN doesn't erase the number that another tab has given to the message meanwhile", async () => {
+  const { world, team, until, flush, post, sent, atRequest, errors, adoptBack } = await inTeam();
+  post("once");
+  atRequest("post", () => {
+    world.logOutPage();
+    world.cluster.isCutOff = true;
+  });
+  await until(() => world.cluster.isCutOff);
+  // In the other tab, the user has sent the message again, and no response has arrived.
+  const [entry] = world.chat.outbox.entries.value;
+  const session = world.cluster.open();
+  world.cluster.expire(session);
+  world.request(ME, { case: "post", value: { conversation: team.id, text: "once" } });
+  await adoptBack({ ...entry, session: hex(session), sequence: 2n });
+  world.cluster.isCutOff = false;
+  await flush();
+  deepEqual([sent(), errors()], [["once"], ["No response arrived. Please check."]]);
+});
+
+test("a closed tab's message waits for the user if IndexedDB has lost its data", async () => {
+  const { world, flush, post, sent, unknowns } = await inTeam();
+  post("once");
+  await clear(createStore("chat.tickets", "tickets"));
+  await world.load();
+  await flush();
+  deepEqual([sent(), unknowns()], [[], [true]]);
+});
 
 test("a change that repeats a pending one is dropped, but an equal text is sent", async () => {
   const { world, flush, post, sent } = await inTeam();
@@ -260,7 +375,7 @@ test("changes from before a restore lose their ids, and wait for the user", asyn
 });
 
 test("the drafts and the unsent messages of release 0.8 open whole", async () => {
-  const { world, team, ids, flush, post, own, errors } = await inTeam();
+  const { world, team, ids, flush, post, own, errors, unknowns } = await inTeam();
   post("arrived", photo);
   await flush();
   const item = { to: "team", text: "", session: "", file: "", time: "1", conversation: String(team.id), sentAfter: "0", lineage: "1", quoted: "", quotedFrom: "", quotedText: "" };
@@ -275,6 +390,10 @@ test("the drafts and the unsent messages of release 0.8 open whole", async () =>
   localStorage.setItem(`chat.draft ${ME} ann`, '{"text":"looks like JSON"}');
   localStorage.setItem("chat.draft ann bob", "of another account");
   await world.load();
+  await flush();
+  // Release 0.8 doesn't record whether a tab has crashed, so any of its messages may have been sent.
+  deepEqual([own().length, unknowns()], [1, [true, true, true, true]]);
+  for (const { key, place } of world.chat.outbox.entries.value.slice(1)) world.chat.outbox.retry(key, place);
   await flush();
   deepEqual(own().map(({ text, replyTo }) => [text, replyTo?.messageId]), [["arrived", undefined], ["a reply", ids[0]]]);
   equal(world.conversations(ME).find(({ name }) => name === "carl")?.last?.text, "the first");

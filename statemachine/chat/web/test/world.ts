@@ -261,13 +261,15 @@ export class World {
     this.#logInOthers();
   }
 
+  /** Lets the other device of `ME` end the page's logins. The page can log in again. */
+  logOutPage(): void {
+    const result = this.#query(ME, { case: "getAccount", value: {} });
+    const logins = result.case === "accountDetails" ? result.value.logins : [];
+    for (const { id, isThis } of logins) if (!isThis) this.request(ME, { case: "endLogin", value: { loginId: id } });
+  }
+
   async disturb() {
     const { cluster } = this;
-    const logOut = () => {
-      const result = this.#query(ME, { case: "getAccount", value: {} });
-      const logins = result.case === "accountDetails" ? result.value.logins : [];
-      for (const { id, isThis } of logins) if (!isThis) this.request(ME, { case: "endLogin", value: { loginId: id } });
-    };
     await pick<() => unknown>([
       () => (cluster.isCutOff = true),
       () => (cluster.isCutOff = true),
@@ -276,7 +278,7 @@ export class World {
       () => cluster.swap(),
       () => this.changePassword(pick(ACCOUNTS)!),
       () => (chance(0.5) ? (this.#restore = cluster.backUp()) : this.restore()),
-      () => (chance(0.5) ? this.load() : logOut()),
+      () => (chance(0.5) ? this.load() : this.logOutPage()),
     ])!();
   }
 

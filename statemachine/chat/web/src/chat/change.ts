@@ -55,6 +55,9 @@ export function requestOf(change: Change, { id: conversation, name }: Place): [A
   return [{ case: "post", value: { conversation, to: conversation ? "" : name, text, replyTo: replyTo?.messageId, file: described } }, expected];
 }
 
+/** Whether a change only marks messages as read, so that executing it twice is harmless. */
+export const isReadMark = ({ kind }: Change): boolean => kind === "readUpTo" || kind === "readMany";
+
 /** Whether a refusal leaves nothing to do, as when the message that the user deletes is already gone. */
 export const isMoot = ({ kind }: Change, code: ChatErrorCode) =>
   kind === "readUpTo" ||

@@ -3,6 +3,7 @@
 //
 // A request's session and sequence number are stored before it is sent. Any tab can repeat it with these, and the cluster
 // executes it once. If that session has ended, the outcome is unknown, and only the user may send the change again.
+// The same holds for an unnumbered entry that another tab may have sent: see unsent.ts.
 
 import { computed, signal } from "@preact/signals";
 
@@ -11,12 +12,11 @@ import { fromHex, hex, randomName } from "../hex";
 import { CallError } from "../net/calls";
 import { pause } from "../net/nodes";
 import type { Session } from "../net/session";
-import { type Change, haveSameSubject, isMoot, type Place, requestOf } from "./change";
+import { type Change, haveSameSubject, isMoot, isReadMark, type Place, requestOf } from "./change";
 import { type Client, execute, explain, isRefused, OutcomeUnknown, Refused } from "./client";
 import { collectFiles, contentOf, type LocalFile } from "./local-files";
 import type { Store } from "./store";
-import { hasWebLocks } from "./tab-locks";
-import { adoptOutboxes, holdOutbox, loadOutbox, saveOutbox } from "./unsent";
+import { StoredOutbox } from "./unsent";
 
 /** Sizes of the parts in which a file is uploaded. On slow lines they are small, because other calls wait behind them. */
 const PART_BYTES = { min: 16 << 10, max: 256 << 10 };
@@ -27,6 +27,7 @@ const RETRY_MS = 500;
 /** How often to look for the outboxes of tabs that were closed. */
 const ADOPT_MS = 30_000;
 const NO_RESPONSE = "No response arrived. Please check.";
+const FROM_LOST_TAB = "It waited in a tab that has crashed or doesn't respond. Please check.";
 
 /** A change that isn't acknowledged yet. */
 export interface Entry {
@@ -45,10 +46,11 @@ export interface Entry {
   executedIn?: bigint;
   /** Why the outbox has stopped trying. */
   error?: string;
-  /** Whether the change may have been executed despite `error`. */
+  /**
+   * Whether the change may have been executed by a request other than the one with `session` and `sequence`.
+   * Invariant: such an entry gets no new sequence number, and only the user's `retry` clears the flag.
+   */
   isUnknown?: boolean;
-  /** Whether the tab that stored the entry has stopped sending it. */
-  isReleased?: boolean;
 }
 
 /** What the outbox needs of the feed. */
@@ -61,7 +63,7 @@ interface Follower {
 
 /** The content of a file can't be read, so its message can't be sent. */
 class FileLost extends Error {}
-/** The entry was removed or replaced, or the outbox stopped, before the request was sent. */
+/** The entry was removed, or the outbox stopped, before the request was sent. */
 class Withdrawn extends Error {}
 
 export class Outbox {
@@ -76,16 +78,15 @@ export class Outbox {
   /** Resolves when the feed is loaded, and the entries of closed tabs precede this tab's. */
   readonly #ready: Promise<unknown>;
   readonly #timer = setInterval(() => void this.#adopt(), ADOPT_MS);
-  readonly #releaseLock: () => void;
+  readonly #stored: StoredOutbox;
   #isStopped = false;
 
   constructor(
     private readonly client: Client,
-    private readonly store: Store,
+    store: Store,
     private readonly feed: Follower,
   ) {
-    this.#releaseLock = holdOutbox(store);
-    this.#set(this.#validated(loadOutbox(store)));
+    this.#stored = new StoredOutbox(store);
     this.#ready = Promise.all([feed.sync(), this.#adopt()]);
     this.#run();
   }
@@ -133,23 +134,23 @@ export class Outbox {
 
   /** Stops sending and storing, so that another outbox can take over the stored entries. */
   stop() {
-    this.#set(this.entries.value.map((entry) => ({ ...entry, isReleased: true })));
+    if (this.#isStopped) return;
     this.#isStopped = true;
     clearInterval(this.#timer);
-    this.#releaseLock();
+    this.#stored.release();
   }
 
   /** Whether a stored entry waits for a response. Then the session must stay open, so that another page can repeat the request. */
   needsSession() {
-    return loadOutbox(this.store).some(({ session, executedIn }) => session !== undefined && executedIn === undefined);
+    return this.#stored.load().some(({ session, executedIn }) => session !== undefined && executedIn === undefined);
   }
 
   async #adopt() {
-    await adoptOutboxes(this.store, (entries) => {
+    await this.#stored.adoptOthers((entries) => {
       if (this.#isStopped) return false;
-      // First drop the entries that this tab has lost to another tab. Otherwise `#set` would also drop those that return.
-      this.#set(this.entries.value);
-      this.#set([...this.#validated(entries.map(adopted)), ...this.entries.value]);
+      // An entry may return to the tab that once had it. With a new key, no attempt from that time can change it.
+      const adopted = this.#validated(entries).map((entry) => ({ ...entry, key: randomName() }));
+      this.#set([...adopted, ...this.entries.value]);
       return true;
     });
     this.#run();
@@ -159,7 +160,7 @@ export class Outbox {
   #validated(entries: readonly Entry[]) {
     return entries.flatMap((entry): Entry[] => {
       const { key, change, place, lineage } = entry;
-      if (lineage === undefined || lineage === this.client.session.lineage) return [{ ...entry, isReleased: false }];
+      if (lineage === undefined || lineage === this.client.session.lineage) return [entry];
       if (change.kind === "readUpTo") return [];
       const error = "The chat was restored from a backup before this was confirmed.";
       const isUnknown = entry.isUnknown || entry.session !== undefined;
@@ -169,9 +170,9 @@ export class Outbox {
 
   #set(entries: readonly Entry[]) {
     // An entry that is no longer stored was adopted by another tab, to which this tab seemed closed. Drop it.
-    const stored = new Set(loadOutbox(this.store).map(({ key }) => key));
+    const stored = new Set(this.#stored.load().map(({ key }) => key));
     this.entries.value = entries.filter(({ key }) => stored.has(key) || !this.#has(key));
-    if (!this.#isStopped) saveOutbox(this.store, this.entries.value);
+    if (!this.#isStopped) this.#stored.save(this.entries.value);
   }
 
   #has(key: string) {
@@ -182,8 +183,8 @@ export class Outbox {
     this.#set(this.entries.value.map((entry) => (entry.key === key ? { ...entry, ...fields } : entry)));
   }
 
-  #fail(key: string, error: string, isUnknown = false) {
-    this.#update(key, { error, isUnknown, session: undefined, sequence: undefined });
+  #fail({ key, isUnknown }: Entry, error: string, mayBeExecuted = false) {
+    this.#update(key, { error, isUnknown: isUnknown || mayBeExecuted, session: undefined, sequence: undefined });
   }
 
   #run() {
@@ -205,7 +206,7 @@ export class Outbox {
         const isTransient = error instanceof OutcomeUnknown || error instanceof CallError || isRefused(error, ChatErrorCode.NOT_LOGGED_IN);
         if (isTransient || this.#isStopped) continue;
         if (entry.change.kind === "readUpTo") this.remove(entry.key);
-        else this.#fail(entry.key, explain(error), this.entries.value.some(({ key, session }) => key === entry.key && session !== undefined));
+        else this.#fail(entry, explain(error), this.entries.value.some(({ key, session }) => key === entry.key && session !== undefined));
       }
     }
     this.#isBusy[lane] = false;
@@ -215,7 +216,8 @@ export class Outbox {
   async #deliver(entry: Entry) {
     const { key, change, place, session, sequence, executedIn } = entry;
     if (executedIn !== undefined) return this.#acknowledge(key, executedIn);
-    if (session && !sequence) return this.#fail(key, NO_RESPONSE, true);
+    if (session && !sequence) return this.#fail(entry, NO_RESPONSE, true);
+    if (entry.isUnknown && !sequence) return this.#fail(entry, FROM_LOST_TAB);
     try {
       const result = await (session && sequence ? this.#repeat(entry, session, sequence) : this.#send(entry));
       if (result?.$typeName === "chat.v1.Sent") return await this.#acknowledge(key, result.conversation);
@@ -227,8 +229,8 @@ export class Outbox {
         throw error;
       }
       if (error instanceof Refused && isMoot(change, error.code)) return this.#acknowledge(key, place.id);
-      if (error instanceof Refused || error instanceof FileLost || (error instanceof CallError && error.isRejection)) return this.#fail(key, error.message);
-      if (session && error instanceof CallError && !error.isTemporary && !error.isRefusal) return this.#fail(key, NO_RESPONSE, true);
+      if (error instanceof Refused || error instanceof FileLost || (error instanceof CallError && error.isRejection)) return this.#fail(entry, error.message);
+      if (session && error instanceof CallError && !error.isTemporary && !error.isRefusal) return this.#fail(entry, NO_RESPONSE, true);
       throw error;
     }
   }
@@ -241,16 +243,13 @@ export class Outbox {
   }
 
   /** Sends a change that no session has executed, or a read mark, which may be executed twice. */
-  async #send(entry: Entry) {
-    const { key, change, place } = entry;
+  async #send({ key, change, place }: Entry) {
     const request = requestOf(change, place);
-    const isMark = change.kind === "readUpTo" || change.kind === "readMany";
+    const isMark = isReadMark(change);
     // Wait until a node confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
     if (!isMark) await this.client.query({ case: "whoAmI", value: {} }, "loggedIn").catch(asTransient);
     const { session } = this.client;
     const numbered = (sequence: bigint) => {
-      // If the entry has been in another tab meanwhile, that tab may have sent it.
-      if (!this.entries.value.includes(entry)) throw new Withdrawn();
       if (!isMark) this.#update(key, { session: hex(session.id), sequence, sentAfter: this.feed.newest() });
       if (this.#isStopped || !this.#has(key)) throw new Withdrawn();
     };
@@ -298,14 +297,4 @@ const fileOf = ({ change }: Entry) => (change.kind === "post" ? change.file : un
 /** Rethrows the error of a login, so that it isn't mistaken for the outcome of a change. */
 function asTransient(): never {
   throw new OutcomeUnknown();
-}
-
-/**
- * Without Web Locks, a suspended tab seems to be closed, and may still send the entries that it hasn't released. That
- * is harmless only for read marks, and for requests that have their number.
- */
-function adopted(entry: Entry): Entry {
-  const { change, session, error, isReleased } = entry;
-  if (hasWebLocks() || isReleased || session !== undefined || error !== undefined || change.kind === "readUpTo") return entry;
-  return { ...entry, error: "It waited in a tab that doesn't respond. Please check.", isUnknown: true };
 }

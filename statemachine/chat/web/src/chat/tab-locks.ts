@@ -1,22 +1,14 @@
 // Locks that the tabs of a browser share, and that end with their tab. Only pages that were loaded over https: or from
 // this machine have Web Locks. Other pages ask each other on a channel, where a suspended tab seems to be closed.
 
-import { createStore, update } from "idb-keyval";
-
 import { randomName } from "../hex";
 
 /** How long other tabs may take to say that they hold a lock. */
 const ANSWER_MS = 500;
 /** How long `tryLock` holds a lock. Each tab caches the local storage, and must have seen the holder's changes by then. */
 const HOLD_MS = 5_000;
-/** How long `claim` waits for IndexedDB, where a suspended tab's transaction may block it. */
-const CLAIM_MS = 5_000;
-/** How many earlier claims are remembered. */
-const CLAIMS_MAX = 1_000;
 
-const database = createStore("chat.claims", "claims");
-
-export const hasWebLocks = () => navigator.locks !== undefined;
+const hasWebLocks = () => navigator.locks !== undefined;
 
 /** Holds a lock until the returned function is called. */
 export function holdLock(name: string): () => void {
@@ -56,19 +48,4 @@ export function tryLock(name: string): Promise<boolean> {
   };
   for (const question of ["open?", ticket]) channel.postMessage(question);
   return promise;
-}
-
-/** Returns the `names` that no tab has claimed before, atomically across tabs. Returns none if IndexedDB fails or times out. */
-export async function claim(names: string[]): Promise<string[]> {
-  if (names.length === 0) return [];
-  const transact = async () => {
-    let won: string[] = [];
-    const add = (taken: string[] = []) => {
-      won = names.filter((name) => !taken.includes(name));
-      return [...taken.slice(-CLAIMS_MAX), ...won];
-    };
-    await update("names", add, database);
-    return won;
-  };
-  return Promise.race([transact().catch(() => []), new Promise<string[]>((resolve) => setTimeout(() => resolve([]), CLAIM_MS))]);
 }

@@ -1,19 +1,27 @@
 // Stores the outbox of each tab. If a tab is closed before its outbox is empty, another tab adopts the entries.
+//
+// A stored outbox may be stale: each tab caches the storage, and a crash of the browser loses the last writes. So it is
+// trusted only if its tab has released it, and only by the one tab that redeems its ticket. Every other adoption marks
+// the entries with `isUnknown`. Locks only keep tabs from adopting needlessly: no change is sent twice if they fail.
 
 import { randomName } from "../hex";
+import { isReadMark } from "./change";
 import type { Entry } from "./outbox";
 import { legacyOutboxes, type Store } from "./store";
-import { claim, hasWebLocks, holdLock, tryLock } from "./tab-locks";
+import { holdLock, tryLock } from "./tab-locks";
+import { issueTicket, redeemTicket } from "./tickets";
 
 const tab = randomName();
 const OUTBOX = "outbox ";
+/** Suffix of the name of an outbox that its tab has stopped sending. Such an outbox is never written again. */
+const RELEASED = " released";
 /** Key in the session storage for the name of the tab whose page is open. */
 const OPEN_TAB = "chat.tab";
 
 /** The lock that a tab holds while its page is open. */
 const tabLock = (tab: string) => `chat.tab ${tab}`;
-/** The lock that a tab holds while it runs or adopts the outbox of `owner`. */
-const outboxLock = ({ account }: Store, owner: string) => `chat.outbox ${owner} ${account}`;
+/** The lock that a tab holds while it runs or adopts the outbox `name`. */
+const outboxLock = ({ account }: Store, name: string) => `chat.outbox ${name} ${account}`;
 
 holdLock(tabLock(tab));
 
@@ -30,32 +38,61 @@ export async function dropCopiedOutboxes() {
   addEventListener("pagehide", () => sessionStorage.removeItem(OPEN_TAB));
 }
 
-/** Keeps other tabs from adopting this tab's outbox, until the returned function is called. */
-export const holdOutbox = (store: Store) => holdLock(outboxLock(store, tab));
+const load = (store: Store, name: string): Entry[] => store.get<Entry[]>(OUTBOX + name) ?? [];
 
-export const loadOutbox = (store: Store, owner = tab) => store.get<Entry[]>(OUTBOX + owner) ?? [];
-
-export const saveOutbox = (store: Store, entries: readonly Entry[], owner = tab) => store.set(OUTBOX + owner, entries.length > 0 ? entries : undefined);
+/** Returns false if the browser has rejected the write. */
+const save = (store: Store, name: string, entries: readonly Entry[]): boolean => store.set(OUTBOX + name, entries.length > 0 ? entries : undefined);
 
 /** Whether any tab has a change that isn't acknowledged yet, other than a read mark. */
-export const hasUnsent = (store: Store) => store.namesAfter(OUTBOX).some((owner) => loadOutbox(store, owner).some(({ change }) => change.kind !== "readUpTo"));
+export const hasUnsent = (store: Store) => store.namesAfter(OUTBOX).some((name) => load(store, name).some(({ change }) => change.kind !== "readUpTo"));
 
-/** Passes the entries of each outbox that no tab runs to `adopt`, which returns whether it has taken them. If so, removes the original. */
-export async function adoptOutboxes(store: Store, adopt: (entries: Entry[]) => boolean) {
-  for (const { key, tab: other } of legacyOutboxes(store.account)) {
-    const stored = (await tryLock(tabLock(other))) && localStorage.getItem(key);
-    if (stored && adopt(JSON.parse(stored).items.map(fromLegacy))) localStorage.removeItem(key);
+/** The stored entries of one `Outbox`. It begins empty, and gets earlier entries only by adoption, even in the same tab. */
+export class StoredOutbox {
+  #name = randomName();
+  readonly #releaseLock: () => void;
+
+  constructor(private readonly store: Store) {
+    this.#releaseLock = holdLock(outboxLock(store, this.#name));
+    // Issue it now, because a page that is closing can't wait for IndexedDB.
+    issueTicket(this.#name + RELEASED);
   }
-  for (const other of store.namesAfter(OUTBOX)) {
-    if (other === tab || !(await tryLock(outboxLock(store, other)))) continue;
-    // Without Web Locks, `tryLock` can succeed in two tabs. Only the tab that claims an entry gets it as released.
-    const nameOf = ({ key }: Entry) => `${other} ${key}`;
-    const claimed = hasWebLocks() ? undefined : await claim(loadOutbox(store, other).filter(({ isReleased }) => isReleased).map(nameOf));
-    // Read the entries after all waits, because another tab may have adopted them meanwhile.
-    const entries = loadOutbox(store, other).map((entry) => (!claimed || claimed.includes(nameOf(entry)) ? entry : { ...entry, isReleased: false }));
-    if (adopt(entries)) saveOutbox(store, [], other);
+
+  load(): Entry[] {
+    return load(this.store, this.#name);
+  }
+
+  save(entries: readonly Entry[]): void {
+    save(this.store, this.#name, entries);
+  }
+
+  /** Hands the stored entries over to the next outbox. Afterwards, the caller must neither save nor number an entry. */
+  release(): void {
+    const released = this.#name + RELEASED;
+    if (save(this.store, released, this.load())) {
+      this.save([]);
+      this.#name = released;
+    }
+    this.#releaseLock();
+  }
+
+  /** Passes the entries of each outbox that no tab runs to `adopt`, which returns whether it has taken them. If so, removes the original. */
+  async adoptOthers(adopt: (entries: Entry[]) => boolean): Promise<void> {
+    const { store } = this;
+    for (const { key, tab: other } of legacyOutboxes(store.account)) {
+      const stored = (await tryLock(tabLock(other))) && localStorage.getItem(key);
+      if (stored && adopt(JSON.parse(stored).items.map(fromLegacy).map(asUnknown))) localStorage.removeItem(key);
+    }
+    for (const name of store.namesAfter(OUTBOX)) {
+      if (name === this.#name || !(await tryLock(outboxLock(store, name)))) continue;
+      const isTrusted = name.endsWith(RELEASED) && (await redeemTicket(name));
+      // Read the entries after all waits, because another tab may have adopted them meanwhile.
+      const entries = load(store, name);
+      if (adopt(isTrusted ? entries : entries.map(asUnknown))) save(store, name, []);
+    }
   }
 }
+
+const asUnknown = (entry: Entry): Entry => (isReadMark(entry.change) ? entry : { ...entry, isUnknown: true });
 
 /** Converts a message that release 0.8 has stored. It has only the name of a file. */
 function fromLegacy({ key, to, text, file, session, quoted, lineage, ...stored }: Record<string, string>): Entry {

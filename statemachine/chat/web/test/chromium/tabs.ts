@@ -81,7 +81,7 @@ test("without Web Locks, two tabs that don't hear each other send a closed tab's
     BroadcastChannel.prototype.postMessage = () => {};
     const { removeItem } = Storage.prototype;
     Storage.prototype.removeItem = function (key) {
-      if (key.includes(" outbox ") && this.getItem(key)?.includes('"isReleased":true')) return;
+      if (key.includes(" outbox ") && key.endsWith(" released")) return;
       removeItem.call(this, key);
     };
   });
