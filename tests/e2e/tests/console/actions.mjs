@@ -3,7 +3,7 @@
 import { equal, match } from "node:assert/strict";
 import { join } from "node:path";
 
-import { button, closeDialog, goTo, hasNone, intercept, row, section, shows, waitUntilLoaded } from "./browser.mjs";
+import { button, closeDialog, goTo, hasNone, intercept, row, section, shows } from "./browser.mjs";
 import { FOLDER } from "./programs.mjs";
 
 const REFUSAL = "refused for the test";
@@ -32,7 +32,6 @@ async function tryAction(page, { scope, prepare, trigger, done, isRead = false, 
     await end();
     equal(bodies.length, 1, `it was sent ${bodies.length} times: ${bodies}`);
   };
-  await waitUntilLoaded(page);
   await prepare?.();
   await attempt(refuse, async () => {
     await shows(scope.locator(".error"), REFUSAL);
@@ -45,7 +44,6 @@ async function tryAction(page, { scope, prepare, trigger, done, isRead = false, 
   if (await page.locator("dialog").count()) {
     await hasNone(button(scope, "Run"), "a command with an unknown outcome can be repeated");
     await closeDialog(page);
-    await waitUntilLoaded(page);
     await prepare();
   }
   const delay = Promise.withResolvers();

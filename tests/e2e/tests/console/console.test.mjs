@@ -9,7 +9,7 @@ import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
 
 import { tryDataActions, tryFaults, tryMemberActions, tryOperateActions } from "./actions.mjs";
-import { button, checkLayout, closeDialog, goTo, hasNone, intercept, launch, open, row, section, shows, waitUntilLoaded } from "./browser.mjs";
+import { button, checkLayout, closeDialog, goTo, hasNone, intercept, launch, open, row, section, shows, VIEWPORTS, watchMoves } from "./browser.mjs";
 import { execute, FOLDER, newNode, startConsole, startDemo, startNode } from "./programs.mjs";
 
 // A server that never responds keeps the service's fetch pending.
@@ -46,7 +46,6 @@ async function reload(tab) {
   await page.unrouteAll();
   await page.goto("about:blank");
   await page.goto(`${home}#${tab}`);
-  await waitUntilLoaded(page);
 }
 const home = page.url();
 
@@ -90,6 +89,8 @@ test("a form sends only what was filled in, and once at a double click", async (
   await form.getByLabel(/^name/).fill("green tea");
   await button(form, "Send").dblclick();
   await form.locator(".json").waitFor();
+  // The form is higher than its panel, which must scroll to the response.
+  await page.waitForFunction((json) => json.getBoundingClientRect().bottom <= json.closest("section").getBoundingClientRect().bottom, await form.locator(".json").elementHandle());
   equal(bodies.length, 1);
   deepEqual(await sql("select name, listed, edits from items where id = 1"), [["green tea", 1, 1]]);
   await form.getByLabel(/^id/).fill("1.000");
@@ -200,6 +201,29 @@ test("the cluster and its logs fit a phone, with a long name", async () => {
   await page.locator(".face", { hasText: nodes[2].name }).click();
   await shows(page, "Continuous backup");
   await checkLayout(page, "cluster");
+});
+
+test("no control moves when a section loads", async () => {
+  const loadedByTab = {
+    Data: [section(page, "State").locator(".record"), button(page, "Send"), button(section(page, "SQL"), "items")],
+    Requests: [page.locator(".request")],
+    Logs: [page.locator(".logs td")],
+    Operate: [button(page, "Give up…"), ...["Modules", "Members", "Limits", "Workflows", "Timers", "Who has changed the cluster"].map((name) => row(page, name))],
+  };
+  for (const viewport of VIEWPORTS) {
+    await page.setViewportSize(viewport);
+    for (const [tab, loaded] of Object.entries(loadedByTab)) {
+      const watching = Promise.withResolvers();
+      await page.goto("about:blank");
+      await page.route(/api\//, (route) => watching.promise.then(() => route.continue()));
+      await page.goto(`${home}#${tab.toLowerCase()}`);
+      const listMoved = await watchMoves(page);
+      watching.resolve();
+      for (const element of loaded) await element.first().waitFor();
+      await page.unrouteAll({ behavior: "wait" });
+      deepEqual(await listMoved(), [], `in ${tab} at ${viewport.width} px`);
+    }
+  }
 });
 
 test("a load that fails says so, and is repeated", async () => {

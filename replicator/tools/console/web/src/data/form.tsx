@@ -1,4 +1,4 @@
-import { useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 
 import { ask, change, type Command } from "../api";
 import { ActionStatus, useAction } from "../view/action";
@@ -24,6 +24,9 @@ export function MethodForm({ method, types }: { method: Method; types: Record<st
   const output = followedCommand ? !followed.error && followed.outputs[0]?.output : call.done?.value;
   const answer = output ? answerOf(output) : undefined;
   const error = answer && "error" in answer ? answer.error : followedCommand && followed.error;
+  // The form may fill its panel, which would hide the outcome below it.
+  const outcome = useRef<HTMLDivElement>(null);
+  useEffect(() => void outcome.current?.scrollIntoView({ block: "nearest" }), [call.done, answer === undefined, error]);
   return (
     <form
       class="method"
@@ -53,15 +56,16 @@ export function MethodForm({ method, types }: { method: Method; types: Record<st
       </div>
       {!followedCommand && <ActionStatus action={call} />}
       {followedCommand && followed.notes.map((note, place) => <p key={place} class="hint">{note}</p>)}
-      {error && (
-        <p class="error" role="alert">
+      {error ? (
+        <div ref={outcome} class="error" role="alert">
           {error}
-        </p>
-      )}
-      {answer && "value" in answer && (
-        <div class="json" role="status">
-          <Tree value={answer.value} />
         </div>
+      ) : (
+        answer && "value" in answer && (
+          <div ref={outcome} class="json" role="status">
+            <Tree value={answer.value} />
+          </div>
+        )
       )}
       {isValid && <CommandText command={command()} />}
     </form>

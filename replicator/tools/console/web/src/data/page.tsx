@@ -9,14 +9,15 @@ import type { Interface } from "./methods";
 import { SqlTables } from "./sql";
 import { State } from "./state";
 
+/** The section for SQL is the last, because it appears only if the module turns out to have tables. */
 export const DataPage = () => (
   <main>
-    <SqlTables />
     <State />
     <div class="pair">
       <Methods />
       <EventList />
     </div>
+    <SqlTables />
   </main>
 );
 
@@ -31,24 +32,26 @@ function Methods() {
   const methods = described.current?.methods ?? [];
   const method = methods.find(({ name }) => name === chosen) ?? methods[0];
   return (
-    <section aria-label="Methods">
+    <section aria-label="Methods" class="panel high">
       <h2>Methods</h2>
-      {hasNoMethods ? <NoMethods /> : <LoadStatus load={service} />}
-      {method && (
-        <>
-          <label class="field">
-            Method
-            <select value={method.name} onChange={({ currentTarget }) => choose(currentTarget.value)}>
-              {(["request", "query"] as const).map((kind) => (
-                <optgroup key={kind} label={kind === "request" ? "Change the data" : "Read the data"}>
-                  {methods.filter((method) => method.kind === kind).map(({ name }) => <option key={name}>{name}</option>)}
-                </optgroup>
-              ))}
-            </select>
-          </label>
-          <MethodForm key={method.name} method={method} types={described.current!.$defs} />
-        </>
-      )}
+      <div class="loaded">
+        {hasNoMethods ? <NoMethods /> : <LoadStatus load={service} />}
+        {method && (
+          <>
+            <label class="field">
+              Method
+              <select value={method.name} onChange={({ currentTarget }) => choose(currentTarget.value)}>
+                {(["request", "query"] as const).map((kind) => (
+                  <optgroup key={kind} label={kind === "request" ? "Change the data" : "Read the data"}>
+                    {methods.filter((method) => method.kind === kind).map(({ name }) => <option key={name}>{name}</option>)}
+                  </optgroup>
+                ))}
+              </select>
+            </label>
+            <MethodForm key={method.name} method={method} types={described.current!.$defs} />
+          </>
+        )}
+      </div>
     </section>
   );
 }

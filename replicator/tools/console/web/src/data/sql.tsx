@@ -66,7 +66,6 @@ export function SqlTables() {
         <h2>SQL</h2>
         <p class="hint grows">{migrations.length > 0 && `The last migration is ${migrations.at(-1)}.`}</p>
       </div>
-      <LoadStatus load={schema} />
       <div class="collections" role="group" aria-label="Tables">
         {tables.map(({ name, kind }) => (
           <button key={name} type="button" aria-pressed={name === chosen} disabled={query.isRunning} onClick={() => open(name)}>
@@ -118,9 +117,10 @@ export function SqlTables() {
           )}
         </div>
       </form>
+      <LoadStatus load={schema} />
+      {sql && <CommandText command={commandOf(sql, ROWS)} />}
       {isQuery && !wouldWrite && <ActionStatus action={query} />}
       {rows && rows.columns.length > 0 && <RowTable rows={rows} />}
-      {sql && <CommandText command={commandOf(sql, ROWS)} />}
     </section>
   );
 }

@@ -29,19 +29,11 @@ export function State() {
   const collections = value?.collections ?? [];
   const largest = collections.filter(({ name }) => name !== FIELDS).toSorted((a, b) => b.rows * b.columns.length - a.rows * a.columns.length)[0];
   const collection = collections.find(({ name }) => name === chosen) ?? largest ?? collections[0];
-  if (error?.includes("a form of its own")) {
-    return (
-      <section aria-label="State">
-        <h2>State</h2>
-        <p class="hint">{NO_STATE}</p>
-      </section>
-    );
-  }
   return (
-    <section aria-label="State" aria-busy={isLoading}>
+    <section aria-label="State" aria-busy={isLoading} class="panel state">
       <form class="row" onSubmit={(event) => event.preventDefault()}>
         <h2>State</h2>
-        <p class="hint grows">{isLoading ? "Reading the state…" : value && `after entry ${count(at)}, at ${when(value.time_us / 1_000)}`}</p>
+        <p class="hint grows position">{isLoading ? "Reading the state…" : value && `after entry ${count(at)}, at ${when(value.time_us / 1_000)}`}</p>
         <span class="steps">
           <button type="button" aria-label="One entry earlier" disabled={!(at > 1)} onClick={() => setUntil(String(at - 1))}>
             ‹
@@ -55,7 +47,7 @@ export function State() {
           {until ? "Latest" : "Refresh"}
         </button>
       </form>
-      {error && <LoadStatus load={load} />}
+      {error && (error.includes("a form of its own") ? <p class="hint">{NO_STATE}</p> : <LoadStatus load={load} />)}
       {value && !collection && <p class="hint">The state is empty.</p>}
       {value && collection && (
         <>
@@ -88,7 +80,7 @@ function Downloads({ name, flags }: { name: string; flags: string[] }) {
     });
   return (
     <>
-      <div class="row">
+      <div class="row footer">
         <span class="hint">Download all rows as</span>
         <button type="button" disabled={action.isRunning} onClick={() => save("csv", ...CSV_FLAGS)}>
           CSV

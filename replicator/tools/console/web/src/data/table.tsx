@@ -70,9 +70,9 @@ export function Table({ state, collection: { name, columns } }: { state: string;
           {columns.map((column) => <option key={column}>in {titleOf(column)}</option>)}
         </select>
       </form>
-      {error && <LoadStatus load={load} />}
-      <div class="scrolled" aria-busy={isLoading}>
-        <table class="records">
+      <div class="scrolled loaded" aria-busy={isLoading}>
+        {error && <LoadStatus load={load} />}
+        <table class="records" hidden={!value}>
           <thead>
             <tr>
               {columns.map((column) => {
@@ -90,7 +90,7 @@ export function Table({ state, collection: { name, columns } }: { state: string;
           {value && <Body key={JSON.stringify([request, value.skip])} rows={value.rows} columns={columns} />}
         </table>
       </div>
-      <div class="row">
+      <div class="row footer">
         <span class="steps">
           {turn("First page", "«", 0)}
           {turn("Previous page", "‹", skip - PAGE_ROWS)}

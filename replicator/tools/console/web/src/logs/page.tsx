@@ -35,6 +35,7 @@ export function LogsPage() {
             <input key={name} class="grows" placeholder={label} aria-label={label} onChange={({ currentTarget }) => setFilter({ ...filter, [name]: currentTarget.value.trim() })} />
           ))}
         </form>
+        <CommandText command={command} />
         {notes.map((text, index) => (
           <p key={index} class="hint">{text}</p>
         ))}
@@ -66,7 +67,6 @@ export function LogsPage() {
             Only the last {count(limit)} lines are shown. {showMore && <button type="button" class="link" onClick={showMore}>Show more</button>}
           </p>
         )}
-        <CommandText command={command} />
       </section>
     </main>
   );

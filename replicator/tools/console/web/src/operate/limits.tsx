@@ -17,10 +17,12 @@ export function Limits() {
   const [texts, setTexts] = useState<Record<string, string | undefined>>({});
   const row = (limit: Limit) => <Row key={limit.name} limit={limit} typed={texts[limit.name]} setTyped={(text) => setTexts((texts) => ({ ...texts, [limit.name]: text }))} />;
   return (
-    <section aria-label="Limits">
+    <section aria-label="Limits" class="panel">
       <h2>Limits</h2>
-      <LoadStatus load={load} />
-      <ul class="list limits">{load.value?.limits.map(row)}</ul>
+      <div class="loaded">
+        <LoadStatus load={load} />
+        <ul class="list limits">{load.value?.limits.map(row)}</ul>
+      </div>
     </section>
   );
 }

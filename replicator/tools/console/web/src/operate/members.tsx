@@ -16,37 +16,39 @@ export function Members() {
       ? propose({ title: `Replace ${old}`, command: ["member", "replace", old, address], text: "Adds the new node, and then removes the old one." })
       : propose({ title: "Add a node", command: ["member", "add", address], text: "The node copies the state from the others. It then votes, unless it is configured not to." });
   return (
-    <section aria-label="Members">
+    <section aria-label="Members" class="panel">
       <h2>Members</h2>
-      {trouble.value && <p class="error" role="alert">{trouble.value}</p>}
-      <ul class="list">
-        {nodes.map((node) => {
-          const { name, condition: state, status, member } = node;
-          const role = [state, describePlacement(node)].filter(Boolean).join(", ");
-          return (
-            <li key={name}>
-              <span class="grows">
-                <strong>{name}</strong> {role} <small>{status?.endpoint}</small>
-              </span>
-              {state === "follower" && member?.never_votes && (
-                <button type="button" onClick={() => propose(promotion(name))}>
-                  Give a vote…
-                </button>
-              )}
-              {state === "follower" && !member?.never_votes && (
-                <button type="button" onClick={() => propose(transfer(name))}>
-                  Make primary…
-                </button>
-              )}
-              {member && (
-                <button type="button" onClick={() => propose(removal(name))}>
-                  Remove…
-                </button>
-              )}
-            </li>
-          );
-        })}
-      </ul>
+      <div class="loaded">
+        {trouble.value && <p class="error" role="alert">{trouble.value}</p>}
+        <ul class="list">
+          {nodes.map((node) => {
+            const { name, condition: state, status, member } = node;
+            const role = [state, describePlacement(node)].filter(Boolean).join(", ");
+            return (
+              <li key={name}>
+                <span class="grows">
+                  <strong>{name}</strong> {role} <small>{status?.endpoint}</small>
+                </span>
+                {state === "follower" && member?.never_votes && (
+                  <button type="button" onClick={() => propose(promotion(name))}>
+                    Give a vote…
+                  </button>
+                )}
+                {state === "follower" && !member?.never_votes && (
+                  <button type="button" onClick={() => propose(transfer(name))}>
+                    Make primary…
+                  </button>
+                )}
+                {member && (
+                  <button type="button" onClick={() => propose(removal(name))}>
+                    Remove…
+                  </button>
+                )}
+              </li>
+            );
+          })}
+        </ul>
+      </div>
       <form
         class="row"
         onSubmit={(event) => {
@@ -55,7 +57,7 @@ export function Members() {
         }}
       >
         <input class="grows" required value={address} placeholder="Client address of a blank node" aria-label="Client address of a blank node" onInput={({ currentTarget }) => setAddress(currentTarget.value.trim())} />
-        <select aria-label="What the node is for" value={old} onChange={({ currentTarget }) => choose(currentTarget.value)}>
+        <select class="grows" aria-label="What the node is for" value={old} onChange={({ currentTarget }) => choose(currentTarget.value)}>
           <option value="">as another node</option>
           {members.map((node) => (
             <option key={node.name} value={node.name}>

@@ -77,46 +77,48 @@ export function Modules() {
     });
   };
   return (
-    <section aria-label="Modules">
+    <section aria-label="Modules" class="panel">
       <h2>Modules</h2>
-      <LoadStatus load={load} />
-      <ul class="list">
-        {load.value?.modules.map((module) => {
-          const hash = module.sha256.slice(0, 12);
-          const ready = module.nodes.filter(({ state }) => state === "ready").length;
-          return (
-            <li key={hash}>
-              <span class="grows">
-                <strong>{describeModule(module.module)}</strong> {module.active && <span class="tag">active</span>}
-                <small>
-                  {" "}
-                  {hash}, {bytes(module.bytes)}, ready on {ready} of {module.nodes.length} nodes
-                </small>
-              </span>
-              {!module.active && !module.previous && (
-                <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => activate(hash, options))}>
-                  Activate…
-                </button>
-              )}
-              {module.previous && (
-                <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => rehearse("Roll back to", ["module", "rollback"], hash, options))}>
-                  Roll back…
-                </button>
-              )}
-              {!module.active && !module.previous && (
-                <button type="button" onClick={() => proposeRemoval(hash)}>
-                  Delete…
-                </button>
-              )}
-            </li>
-          );
-        })}
-      </ul>
+      <div class="loaded">
+        <LoadStatus load={load} />
+        <ul class="list">
+          {load.value?.modules.map((module) => {
+            const hash = module.sha256.slice(0, 12);
+            const ready = module.nodes.filter(({ state }) => state === "ready").length;
+            return (
+              <li key={hash}>
+                <span class="grows">
+                  <strong>{describeModule(module.module)}</strong> {module.active && <span class="tag">active</span>}
+                  <small>
+                    {" "}
+                    {hash}, {bytes(module.bytes)}, ready on {ready} of {module.nodes.length} nodes
+                  </small>
+                </span>
+                {!module.active && !module.previous && (
+                  <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => activate(hash, options))}>
+                    Activate…
+                  </button>
+                )}
+                {module.previous && (
+                  <button type="button" disabled={action.isRunning} onClick={() => action.start((options) => rehearse("Roll back to", ["module", "rollback"], hash, options))}>
+                    Roll back…
+                  </button>
+                )}
+                {!module.active && !module.previous && (
+                  <button type="button" onClick={() => proposeRemoval(hash)}>
+                    Delete…
+                  </button>
+                )}
+              </li>
+            );
+          })}
+        </ul>
+      </div>
+      <ActionStatus action={action} running={step} />
       <label class="upload">
         Another module (.wasm)
         <input type="file" accept=".wasm" disabled={action.isRunning} onChange={({ currentTarget }) => take(currentTarget)} />
       </label>
-      <ActionStatus action={action} running={step} />
     </section>
   );
 }

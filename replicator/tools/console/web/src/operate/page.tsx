@@ -19,11 +19,11 @@ export const OperatePage = () => (
     <Modules />
     <Members />
     <Snapshots />
+    <Users />
     <Limits />
+    <Changes />
     <Workflows />
     <Timers />
-    <Users />
-    <Changes />
   </main>
 );
 
@@ -33,21 +33,23 @@ function Snapshots() {
     propose({ title: "Save a backup", command: ["snapshot", "save", name], text: "Saves the whole state and its modules to a file, which your browser then downloads.", done: () => download(name) });
   };
   return (
-    <section aria-label="Backups">
+    <section aria-label="Backups" class="panel low">
       <h2>Backups</h2>
-      {cluster.value?.nodes.some(({ status }) => status) && backups.value.length === 0 && <p>This cluster has no continuous backup. <code>replicator backup follow</code> makes one.</p>}
-      {backups.value.length > 0 && (
-        <ul class="list">
-          {backups.value.map((store) => (
-            <li key={store.name}>
-              <div class="grows">
-                {store.name || "Continuous backup"} <small>{describeBackup(store)}</small>
-                {problemsOf(store).map((message) => <p key={message} class="error">{message}</p>)}
-              </div>
-            </li>
-          ))}
-        </ul>
-      )}
+      <div class="loaded">
+        {cluster.value?.nodes.some(({ status }) => status) && backups.value.length === 0 && <p>This cluster has no continuous backup. <code>replicator backup follow</code> makes one.</p>}
+        {backups.value.length > 0 && (
+          <ul class="list">
+            {backups.value.map((store) => (
+              <li key={store.name}>
+                <div class="grows">
+                  {store.name || "Continuous backup"} <small>{describeBackup(store)}</small>
+                  {problemsOf(store).map((message) => <p key={message} class="error">{message}</p>)}
+                </div>
+              </li>
+            ))}
+          </ul>
+        )}
+      </div>
       <p class="hint">A saved snapshot has the whole state. <code>replicator snapshot restore</code> makes a new cluster of it.</p>
       <button type="button" onClick={save}>
         Save a backup…
@@ -71,7 +73,7 @@ function Users() {
   const fetches = useOutput<{ fetches: Fetch[] }>(["fetches"], LIVE);
   const pending = fetches.value?.fetches ?? [];
   return (
-    <section aria-label="Users and requests to other servers">
+    <section aria-label="Users and requests to other servers" class="panel low">
       <h2>Users</h2>
       <form
         class="row"
@@ -84,7 +86,7 @@ function Users() {
         <button type="submit">Log out…</button>
       </form>
       {(pending.length > 0 || fetches.error) && (
-        <>
+        <div class="loaded">
           <h3>Requests to other servers without a response</h3>
           <LoadStatus load={fetches} />
           <ul class="list">
@@ -99,7 +101,7 @@ function Users() {
               </li>
             ))}
           </ul>
-        </>
+        </div>
       )}
     </section>
   );

@@ -19,17 +19,16 @@ interface Timer {
 /** The latest time that a `Date` can have, in milliseconds since 1970. */
 const DATE_MS_MAX = 8.64e15;
 
-/** The timers of a service. Nothing is shown if it has none. */
+/** The timers of a service. */
 export function Timers() {
   const [limit, showMore] = useLimit(30, 1_000);
   const [method, setMethod] = useState("");
   const load = useOutput<{ total: number; timers: Timer[] }>(["timers", `--limit=${limit}`, ...(method ? [`--method=${method}`] : [])], LIVE);
   const { total = 0, timers = [] } = load.value ?? {};
-  if (!load.error && total === 0 && !method) return null;
+  const filter = <input type="search" placeholder="Only this method" aria-label="Method of the timers" onChange={({ currentTarget }) => setMethod(currentTarget.value.trim())} />;
   return (
-    <ListSection title="Timers" load={load}>
-      {(method || total > timers.length) && <input type="search" placeholder="Only this method" aria-label="Method of the timers" onChange={({ currentTarget }) => setMethod(currentTarget.value.trim())} />}
-      {load.value && total === 0 && <p class="hint">This method has no timers.</p>}
+    <ListSection title="Timers" load={load} filter={filter}>
+      {load.value && total === 0 && <p class="hint">{method ? "This method has no timers." : "There are no timers."}</p>}
       <ul class="list listed">
         {timers.map((timer) => (
           <li key={timer.id}>

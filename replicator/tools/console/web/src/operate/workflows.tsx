@@ -18,16 +18,16 @@ interface Run {
   steps?: { time_ms: number; after: string; calls: string[] }[];
 }
 
-/** The runs of a service's workflows. Nothing is shown if it has none. */
+/** The runs of a service's workflows. */
 export function Workflows() {
   const [limit, showMore] = useLimit(30, 1_000);
   const [wantedId, setWantedId] = useState("");
   const load = useOutput<{ total: number; runs: Run[] }>(["workflows", `--limit=${limit}`], LIVE);
   const { total = 0, runs = [] } = load.value ?? {};
-  if (!load.error && total === 0 && !wantedId) return null;
+  const filter = <input type="search" placeholder="Find a run by its id" aria-label="Id of a run" onChange={({ currentTarget }) => setWantedId(currentTarget.value.trim())} />;
   return (
-    <ListSection title="Workflows" load={load}>
-      <input type="search" placeholder="Find a run by its id" aria-label="Id of a run" onChange={({ currentTarget }) => setWantedId(currentTarget.value.trim())} />
+    <ListSection title="Workflows" load={load} filter={filter}>
+      {load.value && total === 0 && !wantedId && <p class="hint">There are no runs.</p>}
       <ul class="list listed">{wantedId ? <FoundRun key={wantedId} id={wantedId} /> : runs.map((run) => <Row key={run.id} run={run} />)}</ul>
       {!wantedId && <More omitted={total - runs.length} showMore={showMore}>Find them by their ids.</More>}
     </ListSection>

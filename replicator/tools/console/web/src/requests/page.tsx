@@ -54,8 +54,9 @@ export function RequestsPage() {
             Only refused
           </label>
         </form>
+        <CommandText command={command} />
         {error && <p class="error" role="alert">{error}</p>}
-        {isLoading && <p class="hint">The log is executed again, to find the answers…</p>}
+        {isLoading && requests.length === 0 && <p class="hint">The log is executed again, to find the answers…</p>}
         {value && !isLoading && requests.length === 0 && <p class="hint">There are no such requests.</p>}
         {requests.length > 0 && (
           <table class="requests">
@@ -99,7 +100,6 @@ export function RequestsPage() {
         )}
         <More omitted={value?.left_out ?? 0} showMore={showMore}>“To” finds them.</More>
         {value?.log_begins_us && value.left_out === 0 && <p class="hint">The log begins at {when(value.log_begins_us / 1_000)}. Earlier requests aren't kept.</p>}
-        <CommandText command={command} />
       </section>
     </main>
   );

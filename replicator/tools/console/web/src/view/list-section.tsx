@@ -4,18 +4,29 @@ import { useState } from "preact/hooks";
 import { type Load, LoadStatus } from "./load";
 import { count } from "./units";
 
+interface ListSectionProps {
+  title: string;
+  load: Load<unknown>;
+  /** A field that filters the list. */
+  filter?: ComponentChildren;
+  children: ComponentChildren;
+}
+
 /** A section with a list that a command has returned, and a button that runs the command again. */
-export function ListSection({ title, load, children }: { title: string; load: Load<unknown>; children: ComponentChildren }) {
+export function ListSection({ title, load, filter, children }: ListSectionProps) {
   return (
-    <section aria-label={title} aria-busy={load.isLoading}>
+    <section aria-label={title} aria-busy={load.isLoading} class="panel">
       <header>
         <h2>{title}</h2>
         <button type="button" onClick={load.reload}>
           Refresh
         </button>
       </header>
-      <LoadStatus load={load} />
-      {children}
+      {filter}
+      <div class="loaded">
+        <LoadStatus load={load} />
+        {children}
+      </div>
     </section>
   );
 }
