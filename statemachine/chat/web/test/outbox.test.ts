@@ -222,6 +222,15 @@ for (const wasSent of [false, true]) {
   });
 }
 
+test("a message isn't lost if its tab adds it while another tab adopts the outbox", async () => {
+  const { world, flush, post, sent } = await inTeam();
+  post("first");
+  // The other tab has read the entries, and removes them after this callback.
+  await new StoredOutbox(world.chat.store).adoptOthers(() => (post("second"), true));
+  await flush();
+  deepEqual(sent(), ["first", "second"]);
+});
+
 for (const [when, close] of Object.entries({
   "it was queued": undefined,
   "its page was closed": (world: World) => world.chat.close(),

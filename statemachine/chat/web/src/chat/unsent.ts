@@ -3,6 +3,9 @@
 // A stored outbox may be stale: each tab caches the storage, and a crash of the browser loses the last writes. So it is
 // trusted only if its tab has released it, and only by the one tab that redeems its ticket. Every other adoption marks
 // the entries with `isUnknown`. Locks only keep tabs from adopting needlessly: no change is sent twice if they fail.
+//
+// The storage has no atomic "read and remove". So each save uses a new name, `ID#VERSION`, and an adopting tab removes
+// only the version that it has read, not an entry that the outbox's tab has added meanwhile.
 
 import { randomName } from "../hex";
 import { isReadMark } from "./change";
@@ -18,10 +21,13 @@ const RELEASED = " released";
 /** Key in the session storage for the name of the tab whose page is open. */
 const OPEN_TAB = "chat.tab";
 
+/** Returns the part of an outbox's name that all its versions share. */
+const withoutVersion = (name: string): string => name.split("#")[0];
+
 /** The lock that a tab holds while its page is open. */
 const tabLock = (tab: string) => `chat.tab ${tab}`;
 /** The lock that a tab holds while it runs or adopts the outbox `name`. */
-const outboxLock = ({ account }: Store, name: string) => `chat.outbox ${name} ${account}`;
+const outboxLock = ({ account }: Store, name: string) => `chat.outbox ${withoutVersion(name)} ${account}`;
 
 holdLock(tabLock(tab));
 
@@ -49,6 +55,7 @@ export const hasUnsent = (store: Store) => store.namesAfter(OUTBOX).some((name) 
 /** The stored entries of one `Outbox`. It begins empty, and gets earlier entries only by adoption, even in the same tab. */
 export class StoredOutbox {
   #name = randomName();
+  #version = 0;
   readonly #releaseLock: () => void;
 
   constructor(private readonly store: Store) {
@@ -62,16 +69,14 @@ export class StoredOutbox {
   }
 
   save(entries: readonly Entry[]): void {
-    save(this.store, this.#name, entries);
+    const next = `${withoutVersion(this.#name)}#${++this.#version}`;
+    // If the storage is too full for a second copy, overwrite the present version.
+    if (!this.#moveTo(next, entries)) save(this.store, this.#name, entries);
   }
 
   /** Hands the stored entries over to the next outbox. Afterwards, the caller must neither save nor number an entry. */
   release(): void {
-    const released = this.#name + RELEASED;
-    if (save(this.store, released, this.load())) {
-      this.save([]);
-      this.#name = released;
-    }
+    this.#moveTo(withoutVersion(this.#name) + RELEASED, this.load());
     this.#releaseLock();
   }
 
@@ -83,12 +88,20 @@ export class StoredOutbox {
       if (stored && adopt(JSON.parse(stored).items.map(fromLegacy).map(asUnknown))) localStorage.removeItem(key);
     }
     for (const name of store.namesAfter(OUTBOX)) {
-      if (name === this.#name || !(await tryLock(outboxLock(store, name)))) continue;
+      if (withoutVersion(name) === withoutVersion(this.#name) || !(await tryLock(outboxLock(store, name)))) continue;
       const isTrusted = name.endsWith(RELEASED) && (await redeemTicket(name));
       // Read the entries after all waits, because another tab may have adopted them meanwhile.
       const entries = load(store, name);
       if (adopt(isTrusted ? entries : entries.map(asUnknown))) save(store, name, []);
     }
+  }
+
+  /** Stores `entries` as `name`, and removes the previous version. Returns false, and keeps that version, if the browser rejects the write. */
+  #moveTo(name: string, entries: readonly Entry[]): boolean {
+    const isSaved = save(this.store, name, entries);
+    save(this.store, isSaved ? this.#name : name, []);
+    if (isSaved) this.#name = name;
+    return isSaved;
   }
 }
 
