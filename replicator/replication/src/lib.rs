@@ -204,7 +204,7 @@ pub enum PeerMessageError {
     /// The message can't be decoded.
     #[error("malformed: {0}")]
     Malformed(String),
-    /// The group has stopped.
+    /// The group has stopped, or has stopped working on the request. The request may have taken effect.
     #[error("stopped: {0}")]
     Stopped(String),
 }
@@ -218,10 +218,12 @@ impl From<CodecError> for PeerMessageError {
 /// Why a leadership transfer or a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Only the primary can make the change, and this replica isn't it.
+    /// Only the primary can make the change, and this replica isn't it. If it was deposed during a membership change,
+    /// the change may still take effect.
     #[error("this node isn't the primary")]
     NotPrimary,
-    /// A concurrent membership change came first. The caller may retry.
+    /// A concurrent membership change came first, possibly after this change's joint configuration was committed. The
+    /// caller may retry.
     #[error("another change of the members is in progress")]
     Interrupted,
     /// The chain wasn't reconfigured before the timeout. The change may still take effect.

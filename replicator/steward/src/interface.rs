@@ -21,7 +21,8 @@ pub enum Event {
     /// A request for a change, with its request number. The steward emits exactly one [`Effect::Answer`] with that
     /// number.
     Asked(u64, Change),
-    /// The result of the operation that an [`Effect`] started.
+    /// The result of the operation that an [`Effect`] started. Unlike a request, an operation that ends with
+    /// [`ChangeResult::Waiting`] may have taken effect.
     Ended(ChangeResult),
 }
 
@@ -82,17 +83,35 @@ pub enum Change {
 }
 
 /// The result of a [`Change`]. Sent between nodes, so new variants must be added last.
+///
+/// Invariant: a request that gets `Waiting`, `Refused` or `Elsewhere` has changed nothing. Whoever knows of an earlier
+/// step or attempt keeps this true with [`Self::after_start`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeResult {
     Done,
-    /// Not done yet, for a reason that is probably transient. The caller may retry.
+    /// Not begun, for a reason that is probably transient. The caller may retry.
     Waiting(String),
     /// Rejected, for this reason.
     Refused(String),
-    /// The change has started and may still complete.
+    /// The change may have been made, in whole or in part, or may still complete. A retry is unlikely to help.
     Unknown(String),
     /// A redirect to the member whose steward decides the change.
     Elsewhere(DiskId),
+    /// Like `Unknown`, but a retry will probably complete the change. Never sent, because release 0.8 can't decode it.
+    Unfinished(String),
+}
+
+impl ChangeResult {
+    /// Returns the result to report if an earlier step or attempt of the same change may have taken effect.
+    #[must_use]
+    pub fn after_start(self) -> Self {
+        match self {
+            Self::Waiting(why) => Self::Unfinished(why),
+            Self::Elsewhere(_) => Self::Unfinished("the leader has changed".into()),
+            Self::Refused(why) => Self::Unknown(why),
+            Self::Done | Self::Unknown(_) | Self::Unfinished(_) => self,
+        }
+    }
 }
 
 /// A command from the steward to its driver. The variants from `ChangeMembers` to `RemoveFromChain` each start an

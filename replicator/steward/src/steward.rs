@@ -62,6 +62,8 @@ struct Running {
     step: Step,
     /// The primary when the step started, or the Raft leader for [`Effect::Resign`].
     holder: Option<Tenure>,
+    /// The Raft leader when the step started.
+    leader: Option<Tenure>,
     /// When the successor was told to take over. Set only while a transfer awaits the election's result.
     handed_over_at: Option<Duration>,
 }
@@ -172,8 +174,8 @@ impl Steward {
                 }
                 _ => {
                     self.effects.push(step.effect.clone());
-                    let holder = self.holder_for(&step.effect);
-                    self.running = Some(Running { request, step, holder, handed_over_at: None });
+                    let (holder, leader) = (self.holder_for(&step.effect), self.report().leader);
+                    self.running = Some(Running { request, step, holder, leader, handed_over_at: None });
                     return;
                 }
             },
@@ -241,6 +243,8 @@ impl Steward {
     }
 
     fn answer(&mut self, request: &Request, answer: ChangeResult) {
+        // A stopping node exits whatever has changed, and only needs to know whether to keep waiting.
+        let answer = if request.may_have_begun && !request.is_stop() { answer.after_start() } else { answer };
         self.effects.extend(request.number.map(|number| Effect::Answer(number, answer)));
     }
 
@@ -268,7 +272,7 @@ impl Steward {
     /// Ends a running transfer once its election is decided or has timed out. If a step is overdue and no quorum
     /// responds, sends its caller [`ChangeResult::Unknown`] and leaves the step running.
     fn watch_running(&mut self) {
-        let Some(Running { request, step, holder, handed_over_at }) = &self.running else { return };
+        let Some(Running { request, step, holder, handed_over_at, .. }) = &self.running else { return };
         if let Some(at) = *handed_over_at
             && let Effect::Transfer(successor) | Effect::Resign(successor) = step.effect
         {
@@ -300,8 +304,10 @@ impl Steward {
     /// Finishes the running step. Responds to its request, or puts the request at the front of the queue to be planned
     /// again.
     fn end_step(&mut self, answer: ChangeResult) {
-        let Running { mut request, step, .. } = self.running.take().expect("a step is running");
+        let Running { mut request, step, leader, .. } = self.running.take().expect("a step is running");
         let (now, is_last) = (self.now(), request.ends_with(&step.effect));
+        // Only a rejection rules out the step's effect, and only if no earlier leader can have carried the step out.
+        request.may_have_begun |= !matches!(answer, ChangeResult::Refused(_)) || leader != self.report().leader;
         let obstacle = match answer {
             ChangeResult::Done => {
                 self.effects.extend(step.record.map(|(cause, what)| Effect::Record { cause, what }));
@@ -314,7 +320,7 @@ impl Steward {
             }
             ChangeResult::Unknown(_) if !request.is_stop() => return self.answer(&request, answer),
             ChangeResult::Refused(why) | ChangeResult::Unknown(why) => Obstacle::lasting(why),
-            ChangeResult::Waiting(why) => Obstacle::passing(why),
+            ChangeResult::Waiting(why) | ChangeResult::Unfinished(why) => Obstacle::passing(why),
             ChangeResult::Elsewhere(_) => Obstacle::passing("the primary is changing"),
         };
         if !request.failed.contains(&step.effect) {

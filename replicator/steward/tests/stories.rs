@@ -6,7 +6,7 @@
 //! | command | meaning |
 //! |---|---|
 //! | `majority 3`, `chain 3` | starts a story with the voters n1 to n3; n1 is the leader and the primary |
-//! | `wait 5` | lets 5 s pass; nothing else does |
+//! | `wait 5`, `wait 0.1` | lets this many seconds pass; nothing else does |
 //! | `n2 is hung`, `n2 is not hung`, `n2 n3 are hung` | gives nodes one of the [`STATES`], or ends it |
 //! | `cut n2 n3` | cuts the link between two nodes |
 //! | `prefer n2` | makes n2 a preferred primary |
@@ -16,14 +16,15 @@
 //! | `joint n1 n2` | the leader finds a joint configuration that leads to these voters |
 //! | `join n4`, `join n4 without-vote` | starts a node, which asks to join each second; `n3b` is a new disk of n3 |
 //! | `n1 remove n3`, `n1 promote n4`, `n1 transfer n2`, `n1 stop` | asks the steward of n1 |
+//! | `n1 is-interrupted`, `n1 is-rejected` | the running operation of n1 fails, with `Waiting` or `Refused` |
 //! | `show` | prints the primary and the members |
 
 mod group;
 
-use std::{env, fs};
+use std::{env, fs, time::Duration};
 
 use group::{Group, STATES, disk};
-use replicator_steward::{Change, Placement};
+use replicator_steward::{Change, ChangeResult, Placement};
 
 #[test]
 fn stories_match_their_recorded_effects() {
@@ -56,7 +57,7 @@ fn play(story: &str) -> String {
 fn run(group: &mut Group, command: &[&str]) {
     match *command {
         [mode @ ("majority" | "chain"), size] => *group = Group::new(size.parse().expect("a size"), mode == "chain"),
-        ["wait", seconds] => group.wait(seconds.parse().expect("whole seconds")),
+        ["wait", seconds] => group.wait(Duration::from_secs_f64(seconds.parse().expect("seconds"))),
         [ref nodes @ .., "is" | "are", state] => set_state(group, nodes, state, true),
         [ref nodes @ .., "is" | "are", "not", state] => set_state(group, nodes, state, false),
         ["cut", a, b] => group.cuts.extend([(disk(a), disk(b)), (disk(b), disk(a))]),
@@ -71,6 +72,8 @@ fn run(group: &mut Group, command: &[&str]) {
         [at, "promote", node] => group.ask(disk(at), command[1..].join(" "), Change::Promote(disk(node))),
         [at, "transfer", node] => group.ask(disk(at), command[1..].join(" "), Change::Transfer(disk(node))),
         [at, "stop"] => group.ask(disk(at), "stop".into(), Change::Stop),
+        [at, "is-interrupted"] => group.fail(disk(at), ChangeResult::Waiting("it was interrupted".into())),
+        [at, "is-rejected"] => group.fail(disk(at), ChangeResult::Refused("it was rejected".into())),
         ["show"] => group.show(),
         _ => panic!("unknown command {command:?}"),
     }

@@ -1,7 +1,7 @@
 //! Tracks the steward's requests to reconfigure the chain. Each request is resent to the coordinator until it is
 //! fulfilled, rejected or timed out.
 
-use replicator_chain::{ChangeRequest, Configuration};
+use replicator_chain::{ChangeRequest, Configuration, CoordinatorPhase};
 use replicator_types::{DiskId, Epoch};
 use tokio::sync::oneshot;
 
@@ -100,6 +100,17 @@ impl Requesters {
         self.answered.extend(disks.iter().map(|disk| ((*disk, request), until(*disk))));
         disks
     }
+
+    /// Like [`Self::answer`], for a rejection by a coordinator in `phase`. Returns no senders while a configuration is
+    /// proposed, because that configuration may still fulfil `request`. The senders then retransmit or time out.
+    pub(super) fn reject(
+        &mut self,
+        request: ChangeRequest,
+        phase: CoordinatorPhase,
+        until: impl Fn(DiskId) -> u64,
+    ) -> Vec<DiskId> {
+        if phase == CoordinatorPhase::Configuring { Vec::new() } else { self.answer(request, until) }
+    }
 }
 
 /// Returns true if the configuration `now` fulfils `request`. A replica that is still among the group's `members`
@@ -124,6 +135,15 @@ mod tests {
             answer.try_recv().is_ok()
         };
         assert_eq!([1, 3].map(is_answered_in), [false, true]);
+    }
+
+    #[test]
+    fn request_is_not_rejected_while_a_proposal_may_fulfil_it() {
+        let (mut requesters, sender, request) = (Requesters::default(), DiskId(1), ChangeRequest::Primary(DiskId(2)));
+        assert!(requesters.admit(sender, request, 0));
+        assert_eq!(requesters.reject(request, CoordinatorPhase::Configuring, |_| 30), []);
+        assert!(requesters.admit(sender, request, 1));
+        assert_eq!(requesters.reject(request, CoordinatorPhase::Watching, |_| 30), [sender]);
     }
 
     #[test]

@@ -435,13 +435,6 @@ impl Driver {
         }
     }
 
-    /// Marks `request` as answered, and returns the nodes that sent it. Their retransmissions are ignored for a while,
-    /// because those could undo a later change.
-    fn take_requesters(&mut self, request: ChangeRequest) -> Vec<DiskId> {
-        // Even with zero latency, a retransmission from this tick or the next can cross the response.
-        self.requesters.answer(request, |disk| self.ticks + 2 * (1 + self.parts.coordinator.distance_ticks(disk)))
-    }
-
     /// Completes the local steward's fulfilled change requests, and resends the rest to the coordinator.
     fn repeat_change_requests(&mut self) {
         self.answer_fulfilled_requests();
@@ -469,18 +462,21 @@ impl Driver {
 
     fn step_coordinator(&mut self, event: CoordinatorEvent) {
         for effect in self.parts.coordinator.step(event) {
+            // Retransmissions of a completed request are ignored until this tick, because they could undo a later
+            // change. Even with zero latency, a retransmission from this tick or the next can cross the response.
+            let ignored_until = |disk| self.ticks + 2 * (1 + self.parts.coordinator.distance_ticks(disk));
             match effect {
                 CoordinatorEffect::Send { to, message } => self.send(to, DriverMessage::Message(message)),
                 CoordinatorEffect::Propose(command) => drop(self.propose_to_group(command)),
                 CoordinatorEffect::ChangeDone(request) => {
-                    self.take_requesters(request);
+                    self.requesters.answer(request, ignored_until);
                     if matches!(request, ChangeRequest::Remove(_)) {
                         self.change_requests.answer(request, &Ok(()));
                     }
                 }
                 CoordinatorEffect::ChangeRefused(request, why) => {
-                    let why = self.replace_disk_ids(why);
-                    for disk in self.take_requesters(request) {
+                    let (why, phase) = (self.replace_disk_ids(why), self.parts.coordinator.status().phase);
+                    for disk in self.requesters.reject(request, phase, ignored_until) {
                         self.send(disk, DriverMessage::Refused(request, why.clone()));
                     }
                 }

@@ -36,7 +36,7 @@ use crate::{
 
 /// Timeout for a peer's status report. The transport adds an allowance for network latency.
 const REPORT_MAX: Duration = Duration::from_secs(1);
-/// Timeout of a forwarded change. Also how long this node keeps retrying to find the leader.
+/// Timeout of a forwarded change. Also how long this node keeps retrying a change that may have begun.
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// How long to keep waiting for a replaced leader's response: the requested change may itself have moved the
 /// leadership.
@@ -165,8 +165,17 @@ impl StewardHandle {
                 drained.await.map(Frame::new).map_err(stopped)
             }
             StewardQuestion::Change(Change::Stop) => Err(PeerMessageError::Malformed("a stop of another node".into())),
-            StewardQuestion::Change(change) => Ok(Frame::new(self.ask_here(change).await)),
+            StewardQuestion::Change(change) => to_response(self.ask_here(change).await),
         }
+    }
+}
+
+/// Encodes the `result` of a forwarded change. [`ChangeResult::Unfinished`] becomes a failed RPC, after which the
+/// sender retries and assumes that the change may have begun, also in release 0.8.
+fn to_response(result: ChangeResult) -> Result<Frame, PeerMessageError> {
+    match result {
+        ChangeResult::Unfinished(why) => Err(PeerMessageError::Stopped(why)),
+        result => Ok(Frame::new(result)),
     }
 }
 
@@ -181,41 +190,47 @@ pub fn start(strategy: Arc<dyn Strategy>, host: Arc<dyn Host>) {
     handle.runtime.spawn(driver.run(inbox.expect("a node starts its steward once")));
 }
 
-/// Requests `change`, forwarding it to the leader's steward if necessary. Follows redirects, and so never returns
-/// [`ChangeResult::Elsewhere`].
+/// Requests `change`, forwarding it to the leader's steward if necessary. Never returns
+/// [`ChangeResult::Elsewhere`] or [`ChangeResult::Unfinished`].
 pub fn ask(strategy: Arc<dyn Strategy>, change: Change) -> BoxFuture<'static, ChangeResult> {
     let runtime = strategy.group().steward().runtime.clone();
     let (answer, answered) = oneshot::channel();
     runtime.spawn(async move {
         let mut answer = answer;
         tokio::select! {
-            found = pass_on(&*strategy, change) => drop(answer.send(found)),
+            found = retry_unfinished(|| pass_on(&*strategy, &change)) => drop(answer.send(found)),
             () = answer.closed() => {}
         }
     });
     answered.map(|answer| answer.unwrap_or_else(|_| to_answer(Err(ChangeError::Stopping)))).boxed()
 }
 
-async fn pass_on(strategy: &dyn Strategy, change: Change) -> ChangeResult {
-    let (handle, began) = (strategy.group().steward(), Instant::now());
-    // After a failed RPC, the change may be in progress on that node, so a later rejection isn't definite.
-    let mut may_have_begun = false;
-    while began.elapsed() < CHANGE_MAX {
-        let mut answer = handle.ask_here(change.clone()).await;
-        if let ChangeResult::Elsewhere(leader) = answer {
-            match ask_leader(strategy, leader, change.clone()).await {
-                Ok(remote) => answer = remote,
-                Err(TransportError::Refused(why)) => return ChangeResult::Refused(why),
-                Err(_) => may_have_begun = true,
-            }
+/// Repeats `attempt` for up to [`CHANGE_MAX`] once the change may have begun. So callers get [`ChangeResult::Waiting`]
+/// only while nothing has changed, and need not remember their earlier calls.
+async fn retry_unfinished<F: Future<Output = ChangeResult>>(mut attempt: impl FnMut() -> F) -> ChangeResult {
+    let deadline = Instant::now() + CHANGE_MAX;
+    let mut result = attempt().await;
+    while let ChangeResult::Unfinished(why) = result {
+        if Instant::now() >= deadline {
+            return ChangeResult::Unknown(why);
         }
-        match answer {
-            ChangeResult::Elsewhere(_) => sleep(RETRY).await,
-            ChangeResult::Refused(why) if may_have_begun => return ChangeResult::Unknown(why),
-            answer => return answer,
-        }
+        sleep(RETRY).await;
+        result = attempt().await.after_start();
     }
-    ChangeResult::Unknown("no leader has answered; `replicator status` tells why".into())
+    result
+}
+
+/// Requests `change` from this node's steward, and follows its redirect to the leader.
+async fn pass_on(strategy: &dyn Strategy, change: &Change) -> ChangeResult {
+    let result = strategy.group().steward().ask_here(change.clone()).await;
+    let ChangeResult::Elsewhere(leader) = result else { return result };
+    match ask_leader(strategy, leader, change.clone()).await {
+        // A leader of release 0.8 also redirects a change that it has begun.
+        Ok(redirect @ ChangeResult::Elsewhere(_)) => redirect.after_start(),
+        Ok(result) => result,
+        Err(TransportError::Refused(why)) => ChangeResult::Refused(why),
+        Err(_) => ChangeResult::Unfinished("no leader has completed it; `replicator status` tells why".into()),
+    }
 }
 
 /// Forwards `change` to `leader`. Fails if `leader` doesn't respond soon after another leader is elected.
@@ -246,10 +261,13 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     let find = |disk| members.iter().find(|member| member.disk == disk);
     let (accepted, detail, leader) = match answer {
         ChangeResult::Done => (true, String::new(), None),
-        ChangeResult::Waiting(why) if find(disk).is_some() => (true, why, None),
+        ChangeResult::Waiting(why) | ChangeResult::Unfinished(why) if find(disk).is_some() => (true, why, None),
         ChangeResult::Waiting(why) => (false, format!("{}{why}", JoinAnswer::TRANSIENT), None),
-        ChangeResult::Refused(why) => (false, why, None),
-        ChangeResult::Unknown(why) => (false, format!("{}{why}", JoinAnswer::UNCERTAIN), None),
+        // An invited replica sends its join to several peers, so it may have been added before this rejection.
+        ChangeResult::Refused(why) if !is_invited || find(disk).is_none() => (false, why, None),
+        ChangeResult::Refused(why) | ChangeResult::Unknown(why) | ChangeResult::Unfinished(why) => {
+            (false, format!("{}{why}", JoinAnswer::UNCERTAIN), None)
+        }
         ChangeResult::Elsewhere(leader) => (false, JoinAnswer::NOT_PRIMARY.to_owned(), find(leader)),
     };
     // A new node stops requesting its addition once it is accepted, so the addition must be committed first.
@@ -261,6 +279,7 @@ pub async fn on_join(strategy: &dyn Strategy, join: Join) -> JoinAnswer {
     JoinAnswer { accepted, detail, primary_peer_address, cluster: None }
 }
 
+/// Converts an operation's result for [`replicator_steward::Event::Ended`].
 fn to_answer(result: Result<(), ChangeError>) -> ChangeResult {
     match result {
         Ok(()) => ChangeResult::Done,
@@ -268,5 +287,37 @@ fn to_answer(result: Result<(), ChangeError>) -> ChangeResult {
         Err(error @ ChangeError::Interrupted) => ChangeResult::Waiting(error.to_string()),
         Err(error @ (ChangeError::TimedOut | ChangeError::Stopping)) => ChangeResult::Unknown(error.to_string()),
         Err(ChangeError::Refused(why)) => ChangeResult::Refused(why),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::{
+        ChangeResult::{Done, Refused, Unfinished, Unknown, Waiting},
+        *,
+    };
+
+    /// Returns the result of a change whose attempts give `results`. The last result repeats.
+    async fn retry(results: &[ChangeResult]) -> ChangeResult {
+        let mut results = results.iter().chain(results.last().into_iter().cycle()).cloned();
+        retry_unfinished(|| ready(results.next().unwrap())).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn change_waits_or_is_refused_only_if_no_attempt_has_begun_it() {
+        let (begun, waiting, refused) = (Unfinished("lost".into()), Waiting("lag".into()), Refused("full".into()));
+        assert_eq!(retry(&[waiting.clone(), Done]).await, waiting);
+        assert_eq!(retry(&[refused.clone(), Done]).await, refused);
+        assert_eq!(retry(&[begun.clone(), waiting.clone(), Done]).await, Done);
+        assert_eq!(retry(&[begun.clone(), waiting.clone()]).await, Unknown("lag".into()));
+        assert_eq!(retry(&[begun, waiting, refused]).await, Unknown("full".into()));
+    }
+
+    #[test]
+    fn peer_gets_a_failed_rpc_for_an_unfinished_change() {
+        assert!(matches!(to_response(Unfinished("lag".into())), Err(PeerMessageError::Stopped(_))));
+        assert!(to_response(Waiting("lag".into())).is_ok());
     }
 }

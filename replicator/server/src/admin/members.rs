@@ -60,28 +60,44 @@ async fn invite(node: &Node, member: &Member, until: Instant) -> Result<ChangeRe
     let (running, began) = (node.running().map_err(|error| errors::error_with_details(node, error))?, Instant::now());
     // A replica that has just died still counts as alive, so the rejection of its replacement may not be final.
     let is_replacement = running.members().iter().any(|old| old.node == member.node);
-    let mut may_have_begun = false;
+    let (mut may_have_begun, retry_until) = (false, began + JOIN_RETRY_MAX);
     loop {
-        let JoinAnswer { accepted, detail, cluster, .. } = node.identity.invite(&running, member.clone()).await;
-        // Without a cluster's response, the request may have reached the leader all the same.
-        may_have_begun |= cluster.is_none() || detail.starts_with(JoinAnswer::UNCERTAIN);
-        let result = match detail.strip_prefix(JoinAnswer::TRANSIENT) {
-            _ if accepted => return Ok(ChangeResult::Done),
-            Some(why) => ChangeResult::Waiting(why.to_owned()),
-            None if detail == JoinAnswer::NOT_PRIMARY => match node.status().refusal {
-                Some(why) => ChangeResult::Unknown(why),
-                None => ChangeResult::Waiting("the nodes are electing a leader".into()),
-            },
-            None if may_have_begun => ChangeResult::Unknown(detail),
-            None if is_replacement => ChangeResult::Refused(detail),
-            None => return Ok(ChangeResult::Refused(detail)),
+        let answer = node.identity.invite(&running, member.clone()).await;
+        let result = interpret_join(answer, || node.status().refusal, &mut may_have_begun);
+        let deadline = match result {
+            ChangeResult::Waiting(_) | ChangeResult::Unfinished(_) => until.max(retry_until),
+            ChangeResult::Unknown(_) => retry_until,
+            ChangeResult::Refused(_) if is_replacement => retry_until,
+            _ => return Ok(result),
         };
-        let may_wait = matches!(result, ChangeResult::Waiting(_)) && Instant::now() < until;
-        if began.elapsed() >= JOIN_RETRY_MAX && !may_wait {
+        if Instant::now() >= deadline {
             return Ok(result);
         }
         tokio::time::sleep(RETRY).await;
     }
+}
+
+/// Converts the `answer` to an invitation. `outage` returns why the cluster rejects writes, if it does.
+/// `may_have_begun` carries over between the attempts of one join.
+fn interpret_join(
+    JoinAnswer { accepted, detail, cluster, .. }: JoinAnswer,
+    outage: impl FnOnce() -> Option<String>,
+    may_have_begun: &mut bool,
+) -> ChangeResult {
+    // Without a cluster's response, the request may have reached the leader all the same. `NOT_PRIMARY` is also the
+    // response of a leader that was deposed after it had appended the addition.
+    let is_undecided = cluster.is_none() || detail == JoinAnswer::NOT_PRIMARY;
+    *may_have_begun |= is_undecided || detail.starts_with(JoinAnswer::UNCERTAIN);
+    let result = match detail.strip_prefix(JoinAnswer::TRANSIENT) {
+        _ if accepted => ChangeResult::Done,
+        Some(why) => ChangeResult::Waiting(why.to_owned()),
+        None if detail == JoinAnswer::NOT_PRIMARY => match outage() {
+            Some(why) => ChangeResult::Refused(why),
+            None => ChangeResult::Waiting("the nodes are electing a leader".into()),
+        },
+        None => ChangeResult::Refused(detail),
+    };
+    if *may_have_begun { result.after_start() } else { result }
 }
 
 /// Returns true if the group confirms this node's leadership. A deposed primary may not know that it is deposed.
@@ -99,19 +115,25 @@ async fn conclude(
     refused: impl Fn(String) -> Status,
 ) -> Result<(), Status> {
     let (record, answer) = record.check(answer).await?;
-    let marked = |why, key| {
-        let mut status = refused(why);
-        status.metadata_mut().insert(key, 1.into());
-        status
+    // The record keeps an unknown outcome if the error has one.
+    record.end(to_status(answer, refused)).await
+}
+
+/// Converts the steward's `answer` to the RPC's result. [`REFUSED_KEY`] promises that the call has changed nothing, and
+/// [`WAITING_KEY`] invites a retry.
+fn to_status(answer: ChangeResult, refused: impl Fn(String) -> Status) -> Result<(), Status> {
+    let (mut status, keys): (Status, &[&'static str]) = match answer {
+        ChangeResult::Done => return Ok(()),
+        ChangeResult::Refused(why) => (refused(why), &[REFUSED_KEY]),
+        ChangeResult::Waiting(why) => (refused(why), &[REFUSED_KEY, WAITING_KEY]),
+        ChangeResult::Unfinished(why) => (unknown_outcome(why), &[WAITING_KEY]),
+        ChangeResult::Unknown(why) => (unknown_outcome(why), &[]),
+        ChangeResult::Elsewhere(leader) => (Status::internal(format!("the redirect to {leader} wasn't followed")), &[]),
     };
-    let error = match answer {
-        ChangeResult::Done => return record.end(Ok::<_, Status>(())).await,
-        ChangeResult::Unknown(why) => return Err(unknown_outcome(why)), // The record keeps its unknown outcome.
-        ChangeResult::Refused(why) => marked(why, REFUSED_KEY),
-        ChangeResult::Waiting(why) => marked(why, WAITING_KEY),
-        ChangeResult::Elsewhere(leader) => Status::internal(format!("the redirect to {leader} wasn't followed")),
-    };
-    record.end(Err(error)).await
+    for key in keys {
+        status.metadata_mut().insert(*key, 1.into());
+    }
+    Err(status)
 }
 
 /// Returns the error for a change that may have been made. Commands would retry it if its code were `Unavailable`.
@@ -157,5 +179,30 @@ impl AdminApi {
         }
         let (record, target) = self.change(request, format!("make {name} the primary")).await.check(target).await?;
         conclude(record, ask(node, Change::Transfer(target), until).await, refused).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn join_is_said_to_have_changed_nothing_only_if_no_attempt_may_have_begun() {
+        let answer = |detail: &str| JoinAnswer { cluster: Some(Default::default()), ..JoinAnswer::failed(detail) };
+        // Returns whether the last attempt's error has `REFUSED_KEY` and `WAITING_KEY`.
+        let keys_after = |answers: &[&JoinAnswer]| {
+            let mut may_have_begun = false;
+            let results = answers.iter().map(|answer| interpret_join((*answer).clone(), || None, &mut may_have_begun));
+            let result = Vec::from_iter(results).pop().unwrap();
+            let status = to_status(result, Status::failed_precondition).unwrap_err();
+            [REFUSED_KEY, WAITING_KEY].map(|key| status.metadata().contains_key(key))
+        };
+        let (waiting, refused) = (answer(&format!("{}n2 lags", JoinAnswer::TRANSIENT)), answer("no majority"));
+        assert_eq!(keys_after(&[&waiting]), [true, true]);
+        assert_eq!(keys_after(&[&waiting, &refused]), [true, false]);
+        for begun in [JoinAnswer::failed("timeout"), answer(JoinAnswer::UNCERTAIN), answer(JoinAnswer::NOT_PRIMARY)] {
+            assert_eq!(keys_after(&[&begun, &waiting]), [false, true], "{begun:?}");
+            assert_eq!(keys_after(&[&begun, &waiting, &refused]), [false, false], "{begun:?}");
+        }
     }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Request {
     pub(crate) failed: Vec<Effect>,
     /// When and why the last step failed. Cleared when a step succeeds.
     pub(crate) failure: Option<(Duration, Obstacle)>,
+    /// True once a step has succeeded, or has failed in a way that doesn't rule out its effect.
+    pub(crate) may_have_begun: bool,
 }
 
 impl Request {
@@ -54,6 +56,7 @@ impl Request {
             completed,
             failed,
             failure: None,
+            may_have_begun: false,
         }
     }
 

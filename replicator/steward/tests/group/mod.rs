@@ -100,6 +100,12 @@ impl Group {
         self.node(disk).report.leader = Some(Tenure { epoch: Epoch(self.term), disk });
     }
 
+    /// Ends the operation that runs at `at` with `result`, without carrying the operation out.
+    pub(crate) fn fail(&mut self, at: DiskId, result: ChangeResult) {
+        self.node(at).running.take().expect("an operation is running");
+        self.step(at, Some(Event::Ended(result)));
+    }
+
     pub(crate) fn link(&mut self, chain: Vec<DiskId>) {
         (self.chain, self.chain_epoch) = (Some(chain), self.chain_epoch + 1);
     }
@@ -116,8 +122,8 @@ impl Group {
         self.step(at, Some(Event::Asked(self.requests.len() as u64 - 1, change)));
     }
 
-    pub(crate) fn wait(&mut self, seconds: u32) {
-        for _ in 0..seconds * 10 {
+    pub(crate) fn wait(&mut self, duration: Duration) {
+        for _ in 0..duration.as_millis() / TICK.as_millis() {
             self.ticks += 1;
             self.replicate();
             let running: Vec<_> = self.nodes.keys().copied().filter(|disk| !self.is(*disk, "dead")).collect();
@@ -282,6 +288,7 @@ impl Group {
             ChangeResult::Refused(why) => format!("{what} is refused: {why}"),
             ChangeResult::Unknown(why) => format!("{what} has no known result: {why}"),
             ChangeResult::Elsewhere(other) => format!("{what} is up to {}", label(*other)),
+            ChangeResult::Unfinished(why) => format!("{what} is unfinished: {why}"),
         };
         if let Change::Join(join) = &change {
             let (joining, gist) = (&mut self.node(join.disk).joining, text.replace(char::is_numeric, ""));
@@ -293,6 +300,7 @@ impl Group {
         self.print(at, &text);
         match *answer {
             ChangeResult::Elsewhere(other) if !self.is(other, "dead") => self.ask(other, what, change),
+            ChangeResult::Unfinished(_) if !matches!(change, Change::Join(_)) => self.ask(at, what, change),
             _ if change == Change::Stop => drop(self.states.insert((at, "dead"))),
             _ => {}
         }

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
-    failure::{LostResponse, is_outcome_unknown},
+    failure::LostResponse,
     init::new_member,
     module::nodes::Admin,
     output,
@@ -150,9 +150,11 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
     let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
+    let mut was_added = false;
     loop {
-        let nodes = find_nodes(client, None).await?;
-        let (_, status) = participants(&nodes)?[0];
+        let explain = move |error: anyhow::Error| explain_after_addition(error, was_added);
+        let nodes = find_nodes(client, None).await.map_err(|error| explain(error.into()))?;
+        let (_, status) = participants(&nodes).map_err(explain)?[0];
         if !cluster_id.is_empty() && cluster_id != status.cluster_id {
             let theirs = output::hex(&cluster_id);
             bail!("{name} at {address} belongs to cluster {theirs}; only a node without a cluster can join");
@@ -171,8 +173,11 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
             }
         } else {
             let addition = pb::AddNodeRequest { node: Some(member.clone()) };
-            submitter.ask(None, async |mut admin, _| Ok(admin.add_node(request(addition.clone())).await?)).await?;
+            let add =
+                async |mut admin: Admin, _: &[&StatusResponse]| Ok(admin.add_node(request(addition.clone())).await?);
+            submitter.ask(None, add).await.map_err(explain)?;
         }
+        was_added = true;
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
             // The node's faults come with advice, which its reason for not being ready lacks.
@@ -191,6 +196,12 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     }
 }
 
+/// Marks an `error` of `member add` as an unknown outcome if the node `was_added`, because its join goes on by itself.
+fn explain_after_addition(error: anyhow::Error, was_added: bool) -> anyhow::Error {
+    let unknown = LostResponse("the node was added, and may or may not have caught up".into());
+    if was_added { error.context(unknown) } else { error }
+}
+
 async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
     let mut had_vote = None;
     let promote = async |mut admin: Admin, statuses: &[&StatusResponse]| {
@@ -205,12 +216,11 @@ async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Fai
     cluster.print(json!({ "promoted_node_id": node }), || told)
 }
 
-/// Prefixes the message of a `FailedPrecondition` status with `what`, unless the change may have been
-/// made. Returns other errors unchanged.
+/// Prefixes the message of a `FailedPrecondition` status with `what`, unless the change may have been made. Returns
+/// other errors unchanged.
 fn explain_refusal(error: anyhow::Error, what: &str) -> anyhow::Error {
     match error.downcast_ref::<Status>() {
         _ if error.is::<LostResponse>() => error,
-        Some(status) if is_outcome_unknown(status) => error.context("the change may or may not have been made"),
         Some(status) if status.code() == Code::FailedPrecondition => anyhow::anyhow!("{what}: {}", status.message()),
         _ => error,
     }
@@ -281,20 +291,39 @@ fn preferred_primary_warning(members: &[pb::Member], primary: &str) -> Option<St
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use replicator_proto::{REFUSED_KEY, WAITING_KEY};
+
+    use super::{asking::Attempts, *};
+    use crate::failure::error_json;
 
     #[test]
     fn change_that_has_begun_is_not_reported_as_refused() {
-        let explain = |reason: pb::ErrorReason| {
+        let status = |reason: pb::ErrorReason, keys: &[&'static str]| {
             let (code, message) = (Code::FailedPrecondition.into(), "no majority".to_owned());
-            let status = Status::from(pb::Error { code, reason: reason.into(), message, ..pb::Error::default() });
-            let json = crate::failure::error_json(&explain_refusal(status.into(), "n3 can't be removed"));
+            let mut status = Status::from(pb::Error { code, reason: reason.into(), message, ..pb::Error::default() });
+            keys.iter().for_each(|key| drop(status.metadata_mut().insert(*key, 1.into())));
+            status
+        };
+        let explain = |statuses: &[&Status]| {
+            let mut attempts = Attempts::default();
+            statuses.iter().for_each(|status| attempts.record(&AttemptError::from((*status).clone())));
+            let error = attempts.explain(statuses[statuses.len() - 1].clone().into());
+            let json = error_json(&explain_refusal(error, "n3 can't be removed"));
             (json["message"].to_string().contains("can't be removed"), json["outcome_unknown"] == true)
         };
-        assert_eq!(
-            [pb::ErrorReason::OutcomeUnknown, pb::ErrorReason::Unspecified].map(explain),
-            [(false, true), (true, false)]
-        );
+        let (unknown, plain) = (pb::ErrorReason::OutcomeUnknown, pb::ErrorReason::Unspecified);
+        let (refused, waiting) = (status(plain, &[REFUSED_KEY]), status(plain, &[REFUSED_KEY, WAITING_KEY]));
+        assert_eq!([explain(&[&waiting]), explain(&[&waiting, &refused])], [(true, false); 2]);
+        let from_release_0_8 = [status(plain, &[]), status(plain, &[WAITING_KEY])];
+        for begun in [status(unknown, &[]), status(unknown, &[WAITING_KEY])].iter().chain(&from_release_0_8) {
+            assert_eq!([explain(&[begun]), explain(&[begun, &refused])], [(false, true); 2], "{begun:?}");
+        }
+    }
+
+    #[test]
+    fn failure_after_an_addition_has_an_unknown_outcome() {
+        let explain = |was_added| error_json(&explain_after_addition(anyhow::anyhow!("no active member"), was_added));
+        assert_eq!([false, true].map(|was_added| explain(was_added)["outcome_unknown"] == true), [false, true]);
     }
 
     #[test]

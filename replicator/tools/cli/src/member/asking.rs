@@ -13,14 +13,14 @@ use std::{
 use anyhow::{anyhow, bail};
 use replicator_client::Client;
 use replicator_proto::{
-    WAITING_KEY,
+    REFUSED_KEY, WAITING_KEY,
     replicator::v1::{NodeState, StatusResponse},
 };
 use tonic::{Code, Request, Status};
 
 use crate::{
     ClusterArgs,
-    failure::{after_lost_response, is_outcome_unknown},
+    failure::{LostResponse, is_outcome_unknown},
     module::nodes::Admin,
     output::{self, Format},
     status::{NodeSurvey, answers, describe_mixed_clusters, find_nodes, not_ready},
@@ -78,16 +78,15 @@ impl ChangeSubmitter {
         last: Option<&str>,
         call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, AttemptError>,
     ) -> anyhow::Result<T> {
-        let mut has_lost_response = false;
-        let result = self.try_nodes(last, &mut has_lost_response, call).await;
-        // Even a rejection doesn't rule out the earlier attempt, because a node without a majority rejects all changes.
-        result.map_err(|error| if has_lost_response { after_lost_response(error) } else { error })
+        let mut attempts = Attempts::default();
+        let result = self.try_nodes(last, &mut attempts, call).await;
+        result.map_err(|error| attempts.explain(error))
     }
 
     async fn try_nodes<T>(
         &self,
         last: Option<&str>,
-        has_lost_response: &mut bool,
+        attempts: &mut Attempts,
         mut call: impl AsyncFnMut(Admin, &[&StatusResponse]) -> Result<T, AttemptError>,
     ) -> anyhow::Result<T> {
         // Reuse connections, because retries on one connection share a single record in `log changes`.
@@ -103,18 +102,17 @@ impl ChangeSubmitter {
                     Some(admin) => Ok(admin.clone()),
                     None => self.client.admin(endpoint).await,
                 };
-                let is_sent = admin.is_ok();
                 let answer = match admin {
-                    Ok(admin) => call(connections.entry(endpoint.to_owned()).or_insert(admin).clone(), &statuses).await,
+                    Ok(admin) => {
+                        let admin = connections.entry(endpoint.to_owned()).or_insert(admin).clone();
+                        call(admin, &statuses).await.inspect_err(|error| attempts.record(error))
+                    }
                     Err(error) => Err(AttemptError::WrongNode(Status::from_error(error.into()))),
                 };
                 match answer {
                     Ok(answer) => return Ok(answer),
                     Err(AttemptError::Final(status)) => return Err(status.into()),
-                    Err(AttemptError::WrongNode(status)) => {
-                        *has_lost_response |= is_sent && is_outcome_unknown(&status);
-                        error = status.into();
-                    }
+                    Err(AttemptError::WrongNode(status)) => error = status.into(),
                     Err(AttemptError::Waiting(status)) => {
                         if Instant::now() < self.until && !std::mem::replace(&mut has_waited, true) {
                             output::print_remark(self.format, &format!("waiting: {}", status.message()));
@@ -129,6 +127,30 @@ impl ChangeSubmitter {
             }
             tokio::time::sleep(POLL).await;
         }
+    }
+}
+
+/// The failed attempts of one change. Decides whether the command may say that it has changed nothing.
+#[derive(Default)]
+pub(super) struct Attempts {
+    may_have_begun: bool,
+}
+
+impl Attempts {
+    pub(super) fn record(&mut self, error: &AttemptError) {
+        let (AttemptError::Waiting(status) | AttemptError::WrongNode(status) | AttemptError::Final(status)) = error;
+        // Release 0.8 never sends `REFUSED_KEY`, and reports a change that has begun like a rejection.
+        let is_ambiguous = status.code() == Code::FailedPrecondition
+            && status.details().is_empty()
+            && !status.metadata().contains_key(REFUSED_KEY);
+        self.may_have_begun |= is_ambiguous || is_outcome_unknown(status);
+    }
+
+    /// Marks the command's final `error` as an unknown outcome if any attempt may have taken effect. Even a rejection
+    /// doesn't rule out an earlier attempt, because a node without a majority rejects all changes.
+    pub(super) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        let unknown = LostResponse("the change may or may not have been made".into());
+        if self.may_have_begun { error.context(unknown) } else { error }
     }
 }
 
