@@ -63,6 +63,10 @@ export class Cluster {
   isCutOff = false;
   /** Probability that an event is lost. */
   lossRate = 0;
+  /** Returns how long to delay an event, in milliseconds. Later events can overtake it. */
+  eventDelayMs?: () => number;
+  /** Returns the payload that replaces the module's in an event. */
+  rewriteEvent?: (payload: Uint8Array) => Uint8Array;
   /** Returns a response that replaces the module's for a query of the page. */
   intercept?: (request: Uint8Array) => Uint8Array | undefined;
   /** Called before the module executes a request of the page. */
@@ -109,6 +113,11 @@ export class Cluster {
       }),
       subscribe: ({ sessionId, topics }: Request, { signal }: { signal: AbortSignal }) => this.#subscribe(sessionId, topics, signal),
     });
+  }
+
+  /** Index of the last log entry. */
+  get index(): bigint {
+    return this.#index;
   }
 
   open() {
@@ -187,9 +196,13 @@ export class Cluster {
   #deliver({ to, payload }: Push) {
     for (const stream of this.#streams) {
       if (!stream.recipients.includes(hex(to)) || chance(this.lossRate)) continue;
-      do stream.items.push({ case: "push", value: { cursor: { logIndex: this.#index }, payload } });
-      while (chance(0.1));
-      stream.wake();
+      const item = { case: "push", value: { cursor: { logIndex: this.#index }, payload: this.rewriteEvent?.(payload) ?? payload } };
+      const arrive = (): void => (stream.items.push(item), stream.wake());
+      do {
+        const delayMs = this.eventDelayMs?.();
+        if (delayMs) setTimeout(arrive, delayMs);
+        else arrive();
+      } while (chance(0.1));
     }
   }
 

@@ -10,7 +10,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 
 import { NOWHERE } from "../src/chat/change";
 import { holdFile } from "../src/chat/local-files";
-import { ChatErrorCode, ChatQuerySchema, ChatRequestSchema, ChatResponseSchema } from "../src/generated/chat/v1/chat_pb";
+import { ChatErrorCode, ChatPushSchema, ChatQuerySchema, ChatRequestSchema, ChatResponseSchema } from "../src/generated/chat/v1/chat_pb";
 import { chance, pick } from "./cluster";
 import { ME, withThreeUnread, World } from "./world";
 
@@ -36,6 +36,120 @@ for (let seed = first; seed <= last; seed += 1) {
     }
   });
 }
+
+for (let seed = first; seed <= last; seed += 1) {
+  test(`no message is missed or doubled if events are dropped, repeated and reordered (SEEDS=${seed})`, async () => {
+    const world = new World(seed);
+    await world.load();
+    await world.advance(3_000);
+    Object.assign(world.cluster, { lossRate: 0.15, eventDelayMs: () => pick([0, 0, 0, 30, 400])! });
+    const [{ id: conversation }] = world.conversations(ME);
+    for (let step = 1; step <= 80; step += 1) {
+      if (chance(0.4)) world.look();
+      if (chance(0.15)) world.change();
+      const [account, text] = [pick(["ann", "ann", "carl", ME])!, `0 step ${step}`];
+      world.request(account, { case: "post", value: chance(0.7) ? { conversation, text } : { to: account === ME ? "ann" : ME, text } });
+      await world.advance(pick([0, 20, 150, 300])!);
+    }
+    await world.check();
+  });
+}
+
+/** Opens the group, and returns helpers to write to it and to watch the page. */
+async function inOpenGroup() {
+  const { world, conversation } = await withThreeUnread();
+  world.open(conversation);
+  await world.advance(35_000); // A poll follows the loading of the history.
+  const queries: unknown[] = [];
+  world.cluster.intercept = (query) => void queries.push(fromBinary(ChatQuerySchema, query).action.case);
+  const post = (text: string): bigint => {
+    const result = world.request("ann", { case: "post", value: { conversation, text } });
+    ok(result.case === "sent");
+    return result.value.messageId;
+  };
+  const texts = (): string[] => world.timeline!.messages.value.map(({ text }) => text);
+  return { world, conversation, queries, post, texts };
+}
+
+test("a new message appears without a query, and its count follows", async () => {
+  const { world, conversation, queries, post, texts } = await inOpenGroup();
+  post("four");
+  await world.advance(1);
+  deepEqual([texts().at(-1), world.chat.conversation(conversation)!.last!.text, queries], ["four", "four", []]);
+  await world.advance(3_000);
+  deepEqual([world.chat.unread.value, queries], [4, ["listChanges"]]);
+});
+
+for (const perSecond of [2, 10, 100]) {
+  test(`${perSecond} messages a second cost at most one query a second`, async (t) => {
+    const { world, queries, post } = await inOpenGroup();
+    for (let sent = 0; sent < 10 * perSecond; sent += 1) {
+      post(String(sent));
+      await world.advance(1_000 / perSecond);
+    }
+    await world.advance(2_000);
+    t.diagnostic(`${queries.length} queries for ${10 * perSecond} messages`);
+    ok(queries.length <= 11, `${queries.length} queries`);
+    equal(world.chat.unread.value, 3 + 10 * perSecond);
+    await world.check();
+  });
+}
+
+test("the page queries for a message whose event has no previous id, as with a module of release 0.8", async () => {
+  const { world, post, texts } = await inOpenGroup();
+  world.cluster.rewriteEvent = (payload) => toBinary(ChatPushSchema, { ...fromBinary(ChatPushSchema, payload), previousId: 0n });
+  world.cluster.lossRate = 1;
+  post("four");
+  world.cluster.lossRate = 0;
+  post("five");
+  await world.advance(3_000);
+  deepEqual(texts().slice(-2), ["four", "five"]);
+});
+
+for (const kind of ["edit", "unsend"] as const) {
+  test(`a late event doesn't undo an ${kind} that the loaded history has`, async () => {
+    const { world, post, texts } = await inOpenGroup();
+    world.cluster.eventDelayMs = () => 3_000;
+    const messageId = post("regret");
+    world.cluster.lossRate = 1;
+    world.request("ann", kind === "edit" ? { case: kind, value: { messageId, text: "better" } } : { case: kind, value: { messageId } });
+    world.chat.client.session.saw(world.cluster.index); // No lagging replica may respond.
+    void world.timeline!.loadLatest();
+    for (let step = 0; step < 100; step += 1) {
+      await world.advance(50);
+      ok(!texts().includes("regret"));
+    }
+  });
+}
+
+test("a message that is seen before its count arrives is marked as read, and no query follows the mark", async () => {
+  const { world, queries, post } = await inOpenGroup();
+  const read = (): void => {
+    dispatchEvent(new Event("keydown"));
+    world.show(world.timeline!.messages.value);
+  };
+  read();
+  await world.advance(5_000);
+  deepEqual([world.chat.unread.value, world.conversations(ME)[0].unread, queries], [0, 0, []]);
+  post("four");
+  await world.advance(1);
+  read();
+  world.chat.reading.look(() => undefined); // The user leaves the conversation.
+  await world.advance(5_000);
+  deepEqual([world.chat.unread.value, world.conversations(ME)[0].unread], [0, 0]);
+});
+
+test("marking all as read leaves a message whose event was lost, although a later message has appeared", async () => {
+  const { world, post } = await inOpenGroup();
+  world.cluster.lossRate = 1;
+  world.greetAs("dora");
+  world.cluster.lossRate = 0;
+  post("four");
+  await world.advance(1);
+  markAllRead(world);
+  await world.advance(3_000);
+  equal(world.conversations(ME).find(({ name }) => name === "dora")!.unread, 1);
+});
 
 test("the badge counts down if the first unread message is taken back", async () => {
   const { world, ids } = await withThreeUnread();

@@ -133,9 +133,11 @@ export class World {
     return result.case === "conversations" ? result.value.conversations : [];
   }
 
-  history(account: string, conversation: bigint, afterId = 0n) {
-    const result = this.#query(account, { case: "listHistory", value: { conversation, afterId, pageSize: 1_000 } });
-    return result.case === "messages" ? result.value.messages : [];
+  history(account: string, conversation: bigint, afterId = 0n, beforeId = 0n): Message[] {
+    const result = this.#query(account, { case: "listHistory", value: { conversation, afterId, beforeId, pageSize: 1_000 } });
+    if (result.case !== "messages") return [];
+    const { messages, more } = result.value;
+    return more && !afterId ? [...this.history(account, conversation, 0n, messages[0].id), ...messages] : messages;
   }
 
   /** Opens a conversation, as view/conversation.tsx does. */

@@ -32,6 +32,14 @@ const TIMELINES_MAX = 8;
 /** The account was deleted, in this page or on another device. */
 export class AccountDeleted extends Error {}
 
+/** Returns a conversation with its read mark advanced to `readUpTo`. The counts stay, unless the mark covers all messages. */
+function withMark(about: Conversation, readUpTo: bigint): Conversation {
+  if (readUpTo <= about.readUpTo) return about;
+  return readUpTo < (about.last?.id ?? 0n) ? { ...about, readUpTo } : { ...about, readUpTo, unread: 0, mentions: 0 };
+}
+
+const newestId = (all: readonly Conversation[]): bigint => all.reduce((newest, { last }) => (last && last.id > newest ? last.id : newest), 0n);
+
 export class Chat {
   readonly account: string;
   readonly client: Client;
@@ -40,18 +48,14 @@ export class Chat {
   readonly outbox: Outbox;
   readonly drafts: Drafts;
   readonly reading: Reading;
-  /** The conversations as the module has listed them, the one with the newest message first. */
+  /** The conversations as the feed has delivered them, the one with the newest message first. */
   #listed = signal<readonly Conversation[]>([]);
   /** All conversations, the one with the newest message first. A pending read mark at its end hides a count. */
   readonly conversations = computed((): readonly Conversation[] =>
-    this.#listed.value.map((about) => {
-      const readUpTo = this.reading.pendingMarks.value.get(about.id) ?? 0n;
-      if (readUpTo <= about.readUpTo) return about;
-      return readUpTo < (about.last?.id ?? 0n) ? { ...about, readUpTo } : { ...about, readUpTo, unread: 0, mentions: 0 };
-    }),
+    this.#listed.value.map((about) => withMark(about, this.reading.pendingMarks.value.get(about.id) ?? 0n)),
   );
-  /** Id of the newest known message, of all conversations. */
-  readonly newest = computed(() => this.#listed.value.reduce((newest, { last }) => (last && last.id > newest ? last.id : newest), 0n));
+  /** Id of the newest message at the feed's last query. Events don't advance it: an earlier event of another conversation may be lost. */
+  readonly newest = signal(0n);
   /** Counters that increase when loaded search results, or loaded members of groups, may have become stale. */
   readonly revisions = { messages: signal(0), members: signal(0) };
   readonly isReady = signal(false);
@@ -76,13 +80,22 @@ export class Chat {
   ) {
     this.account = login.account;
     this.client = new Client(login.session, login.again);
-    this.feed = new Feed(this.client, (changes) => this.#apply(changes), ended);
+    this.feed = new Feed(
+      this.client,
+      this.account,
+      { conversation: (id) => this.#listed.value.find((about) => about.id === id), apply: (changes, source) => this.#apply(changes, source) },
+      ended,
+    );
     this.contacts = new Contacts(this.client, () => this.#contactNames());
     const take = (payload: Uint8Array) => this.#takeEvent(fromBinary(ChatPushSchema, payload));
     this.#events = new Events(login.session, { take, missed: () => void this.feed.sync() });
     // Presence notices aren't stored, so ask again after each reconnect.
     this.#stopAnnouncing = effect(() => void (isLive.value && untracked(() => this.contacts.ask())));
-    this.outbox = new Outbox(this.client, store, { newest: () => this.newest.value, sync: () => this.feed.sync() });
+    this.outbox = new Outbox(this.client, store, {
+      newest: () => newestId(this.#listed.value),
+      sync: () => this.feed.sync(),
+      applyMark: (about) => this.#applyMark(about),
+    });
     this.drafts = new Drafts(store, login.session.lineage);
     this.reading = new Reading(this);
   }
@@ -99,7 +112,7 @@ export class Chat {
 
   /** Returns the timeline of a conversation from the cache, or adds one. */
   timeline(id: bigint): Timeline {
-    const timeline = this.#timelines.get(id) ?? new Timeline(this.client, id, this.feed.queue);
+    const timeline = this.#timelines.get(id) ?? new Timeline(this.client, id, this.feed.queue, () => this.feed.distrustEvents());
     // Move it to the end of the map: the least recently used timelines are evicted from the start.
     this.#timelines.delete(id);
     this.#timelines.set(id, timeline);
@@ -140,8 +153,11 @@ export class Chat {
     return this.conversations.value.filter(({ isGroup, isDeleted }) => !isGroup && !isDeleted).map(({ name }) => name);
   }
 
-  #takeEvent({ event: { case: kind, value } }: ChatPush) {
+  #takeEvent({ event: { case: kind, value }, previousId }: ChatPush) {
     switch (kind) {
+      case "message":
+      case "updated":
+        return this.feed.take(value, previousId);
       case "typing":
         // Groups also push the notices of this account.
         return void (value.from !== this.account && this.contacts.takeTyping(value.conversation, value));
@@ -155,8 +171,17 @@ export class Chat {
     }
   }
 
+  /** Applies the response to a read mark. It takes only the mark, because the feed may have a newer version of the rest. */
+  #applyMark({ id, readUpTo }: Conversation): Promise<void> {
+    // In the queue, so that an older page that is in flight can't undo the mark.
+    return this.feed.queue.run(async () => {
+      this.#listed.value = this.#listed.value.map((about) => (about.id === id ? withMark(about, readUpTo) : about));
+      if (this.conversation(id)?.unread) this.feed.syncCounts();
+    });
+  }
+
   /** Applies a page of the feed. Until it announces the new messages, it can fail and be repeated without harm. */
-  async #apply({ changes, conversations, hasGap }: Changes) {
+  async #apply({ changes, conversations, hasGap }: Changes, source: "query" | "events") {
     const all = new Map((hasGap ? await this.#listConversations() : this.#listed.value).map((about) => [about.id, about]));
     if (!hasGap) {
       for (const { kind, conversation } of changes) if (kind === ChangeKind.LEFT) all.delete(conversation);
@@ -165,7 +190,8 @@ export class Chat {
     const stale: Timeline[] = [];
     batch(() => {
       const newest = ({ last }: Conversation) => last?.timeUs ?? 0n;
-      if (hasGap || changes.length > 0) this.#listed.value = [...all.values()].sort((a, b) => Number(newest(b) - newest(a)));
+      if (hasGap || changes.length + conversations.length > 0) this.#listed.value = [...all.values()].sort((a, b) => Number(newest(b) - newest(a)));
+      if (source === "query") this.newest.value = newestId(this.#listed.value);
       this.isReady.value = true;
       const has = (...kinds: ChangeKind[]) => hasGap || changes.some(({ kind }) => kinds.includes(kind));
       if (has(ChangeKind.EDITED, ChangeKind.DELETED, ChangeKind.LEFT)) this.revisions.messages.value += 1;

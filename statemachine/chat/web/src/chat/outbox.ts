@@ -7,7 +7,7 @@
 
 import { computed, signal } from "@preact/signals";
 
-import { ChatErrorCode } from "../generated/chat/v1/chat_pb";
+import { ChatErrorCode, type Conversation } from "../generated/chat/v1/chat_pb";
 import { fromHex, hex, randomName } from "../hex";
 import { CallError } from "../net/calls";
 import { pause } from "../net/nodes";
@@ -59,6 +59,8 @@ interface Follower {
   newest(): bigint;
   /** Waits until the page shows all acknowledged changes. Stops the outbox if the login has ended. */
   sync(): Promise<void>;
+  /** Waits until the page shows the read mark of `response`, which needs no query. */
+  applyMark(response: Conversation): Promise<void>;
 }
 
 /** The content of a file can't be read, so its message can't be sent. */
@@ -221,7 +223,8 @@ export class Outbox {
     try {
       const result = await (session && sequence ? this.#repeat(entry, session, sequence) : this.#send(entry));
       if (result?.$typeName === "chat.v1.Sent") return await this.#acknowledge(key, result.conversation);
-      await this.#acknowledge(key, result?.$typeName === "chat.v1.Conversation" ? result.id : place.id);
+      const about = result?.$typeName === "chat.v1.Conversation" ? result : undefined;
+      await this.#acknowledge(key, about?.id ?? place.id, change.kind === "readUpTo" ? about : undefined);
     } catch (error) {
       if (error instanceof Withdrawn) return;
       if (isRefused(error, ChatErrorCode.NOT_LOGGED_IN)) {
@@ -265,10 +268,11 @@ export class Outbox {
     }
   }
 
-  async #acknowledge(key: string, conversation: bigint) {
+  /** Removes an executed entry once the page shows its change. `marked` is the response if the change is a read mark. */
+  async #acknowledge(key: string, conversation: bigint, marked?: Conversation) {
     // Store this at once, because the session's next request lets the cluster delete the outcome.
     this.#update(key, { executedIn: conversation });
-    await this.feed.sync();
+    await (marked ? this.feed.applyMark(marked) : this.feed.sync());
     const done = this.#callbacks.get(key);
     this.remove(key);
     if (!this.#isStopped) done?.(conversation);

@@ -7,6 +7,7 @@
 
 import { computed, effect, signal, untracked } from "@preact/signals";
 
+import type { Conversation } from "../generated/chat/v1/chat_pb";
 import type { Chat } from "./chat";
 import type { Timeline } from "./timeline";
 
@@ -37,8 +38,8 @@ export class Reading {
     }
     return marks;
   });
-  /** Id of the newest known message when the user last did something. */
-  #attendedUpTo = 0n;
+  /** The conversations when the user last did something. Messages after their `last` have arrived since. */
+  #attended: readonly Conversation[] = [];
   #measure: () => Viewport | undefined = () => undefined;
   #timer: ReturnType<typeof setTimeout> | undefined;
   readonly #listening = new AbortController();
@@ -65,8 +66,8 @@ export class Reading {
   }
 
   #noteUser() {
-    if (this.chat.newest.value <= this.#attendedUpTo) return;
-    this.#attendedUpTo = this.chat.newest.value;
+    if (this.chat.conversations.value === this.#attended) return;
+    this.#attended = this.chat.conversations.value;
     this.#decide();
   }
 
@@ -77,7 +78,8 @@ export class Reading {
     const { timeline, first, last, isCovered, hasFocus } = viewport;
     timeline.hasSkipped.value = about.unread > 0 && timeline.hasUnreadBetween(about.readUpTo, first);
     if (about.unread === 0 || timeline.hasSkipped.value || isCovered || !hasFocus) return;
-    const seen = timeline.messages.value.findLast(({ id }) => id <= last && id <= this.#attendedUpTo);
+    const attendedUpTo = this.#attended.find(({ id }) => id === about.id)?.last?.id ?? 0n;
+    const seen = timeline.messages.value.findLast(({ id }) => id <= last && id <= attendedUpTo);
     if (!seen || seen.id <= about.readUpTo) return;
     this.#collected.value = new Map(this.#collected.value).set(about.id, seen.id);
     this.#timer ??= setTimeout(() => this.#report(), REPORT_MS);

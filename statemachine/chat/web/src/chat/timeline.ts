@@ -47,6 +47,8 @@ export class Timeline {
     readonly conversation: bigint,
     /** `Feed.queue`. The window changes only in its tasks, so no change is applied while a page is in flight. */
     private readonly queue: Queue,
+    /** Called before each query of the history. */
+    private readonly willQuery?: () => void,
   ) {}
 
   /** Opens the conversation at the first message after `readUpTo`. Without `readUpTo`, opens it at the newest message. */
@@ -163,6 +165,7 @@ export class Timeline {
   }
 
   #page(range: { beforeId?: bigint; afterId?: bigint }) {
+    this.willQuery?.();
     const value = { conversation: this.conversation, pageSize: PAGE, ...range };
     return this.client.query({ case: "listHistory", value }, "messages");
   }

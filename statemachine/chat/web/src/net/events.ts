@@ -1,5 +1,5 @@
 // Subscribes to the events of a session and of topics. If the stream breaks, subscribes again at another node. Each
-// stream begins at the present, so events can be lost: they only signal that the state has changed.
+// stream begins at the present, so events can be lost.
 
 import { signal } from "@preact/signals";
 
