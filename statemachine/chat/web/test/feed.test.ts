@@ -8,7 +8,6 @@ import { test } from "node:test";
 
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 
-import { NOWHERE } from "../src/chat/change";
 import { holdFile } from "../src/chat/local-files";
 import { ChatErrorCode, ChatPushSchema, ChatQuerySchema, ChatRequestSchema, ChatResponseSchema } from "../src/generated/chat/v1/chat_pb";
 import { chance, pick } from "./cluster";
@@ -151,6 +150,19 @@ test("marking all as read leaves a message whose event was lost, although a late
   equal(world.conversations(ME).find(({ name }) => name === "dora")!.unread, 1);
 });
 
+test("marking all as read covers a message that was taken from its event, but not the next one, whose event was lost", async () => {
+  const { world, conversation, queries, post, texts } = await inOpenGroup();
+  post("four");
+  await world.advance(1);
+  world.cluster.lossRate = 1;
+  post("five");
+  world.cluster.lossRate = 0;
+  deepEqual([texts().at(-1), queries], ["four", []]);
+  markAllRead(world);
+  await world.advance(3_000);
+  deepEqual(world.history(ME, conversation).filter(({ unread }) => unread).map(({ text }) => text), ["five"]);
+});
+
 test("the badge counts down if the first unread message is taken back", async () => {
   const { world, ids } = await withThreeUnread();
   world.request("ann", { case: "unsend", value: { messageId: ids[0] } });
@@ -202,7 +214,7 @@ test("counts of unread messages and mentions are exact above 100", async () => {
   deepEqual([world.chat.unread.value, world.chat.conversation(conversation)!.mentions], [153, 150]);
 });
 
-const markAllRead = ({ chat }: World) => chat.outbox.add(NOWHERE, { kind: "readMany", allUpTo: chat.newest.value });
+const markAllRead = ({ chat }: World) => chat.markAllRead();
 
 test("marking all as read takes one request, and leaves a message that the page doesn't know", async () => {
   const { world, conversation } = await withThreeUnread();

@@ -16,7 +16,7 @@ import {
   type Conversation,
   type Message,
 } from "../generated/chat/v1/chat_pb";
-import type { Place } from "./change";
+import { NOWHERE, type Place } from "./change";
 import { Client, isRefused } from "./client";
 import { Drafts } from "./drafts";
 import { Feed } from "./feed";
@@ -55,7 +55,7 @@ export class Chat {
     this.#listed.value.map((about) => withMark(about, this.reading.pendingMarks.value.get(about.id) ?? 0n)),
   );
   /** Id of the newest message at the feed's last query. Events don't advance it: an earlier event of another conversation may be lost. */
-  readonly newest = signal(0n);
+  #queriedUpTo = 0n;
   /** Counters that increase when loaded search results, or loaded members of groups, may have become stale. */
   readonly revisions = { messages: signal(0), members: signal(0) };
   readonly isReady = signal(false);
@@ -121,6 +121,16 @@ export class Chat {
       this.#timelines.delete(other);
     }
     return timeline;
+  }
+
+  /** Marks the messages that the page knows as read, but no message whose event was lost or is in flight. */
+  markAllRead(): void {
+    this.outbox.add(NOWHERE, { kind: "readMany", allUpTo: this.#queriedUpTo });
+    // Later messages were taken from events, which show only that their own conversation has no gap.
+    for (const about of this.conversations.value) {
+      const messageId = about.last?.id ?? 0n;
+      if (about.unread > 0 && messageId > this.#queriedUpTo) this.outbox.add(about, { kind: "readUpTo", messageId });
+    }
   }
 
   async loadDetails() {
@@ -191,7 +201,7 @@ export class Chat {
     batch(() => {
       const newest = ({ last }: Conversation) => last?.timeUs ?? 0n;
       if (hasGap || changes.length + conversations.length > 0) this.#listed.value = [...all.values()].sort((a, b) => Number(newest(b) - newest(a)));
-      if (source === "query") this.newest.value = newestId(this.#listed.value);
+      if (source === "query") this.#queriedUpTo = newestId(this.#listed.value);
       this.isReady.value = true;
       const has = (...kinds: ChangeKind[]) => hasGap || changes.some(({ kind }) => kinds.includes(kind));
       if (has(ChangeKind.EDITED, ChangeKind.DELETED, ChangeKind.LEFT)) this.revisions.messages.value += 1;

@@ -95,7 +95,7 @@ export function Sidebar({ chat }: { chat: Chat }) {
  */
 const MarkAllRead = ({ chat }: { chat: Chat }) => (
   <footer>
-    <button type="button" class="link" aria-disabled={chat.outbox.isPending(NOWHERE, "readMany")} onClick={() => chat.outbox.add(NOWHERE, { kind: "readMany", allUpTo: chat.newest.value })}>
+    <button type="button" class="link" aria-disabled={chat.outbox.isPending(NOWHERE, "readMany")} onClick={() => chat.markAllRead()}>
       Mark all as read
     </button>
   </footer>
