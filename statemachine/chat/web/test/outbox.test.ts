@@ -222,6 +222,36 @@ for (const wasSent of [false, true]) {
   });
 }
 
+for (const isHidden of [false, true]) {
+  test(`during an outage, a tab shows a closed tab's message ${isHidden ? "when it becomes visible" : "at once"}, and sends it first`, async (t) => {
+    const { world, team, flush, post, sent, errors } = await inTeam();
+    const document = { hidden: isHidden };
+    Object.assign(globalThis, { document });
+    t.after(() => Reflect.deleteProperty(globalThis, "document"));
+    world.cluster.isCutOff = true;
+    const closed = new StoredOutbox(world.chat.store);
+    closed.save([{ key: "queued", place: { id: team.id, name: team.name }, change: { kind: "post", text: "first" } }]);
+    closed.release();
+    for (const [key, newValue] of Object.entries(localStorage)) dispatchEvent(Object.assign(new Event("storage"), { key, newValue }));
+    /** IndexedDB isn't on the virtual clock, and takes several turns of the event loop. */
+    const settle = async () => {
+      for (let turn = 0; turn < 100; turn += 1) await world.advance(1);
+    };
+    await settle();
+    if (isHidden) {
+      deepEqual(errors(), []);
+      document.hidden = false;
+      dispatchEvent(new Event("visibilitychange"));
+      await settle();
+    }
+    deepEqual(errors(), [undefined]);
+    post("second");
+    world.cluster.isCutOff = false;
+    await flush();
+    deepEqual(sent(), ["first", "second"]);
+  });
+}
+
 test("a message isn't lost if its tab adds it while another tab adopts the outbox", async () => {
   const { world, flush, post, sent } = await inTeam();
   post("first");

@@ -16,7 +16,7 @@ import { type Change, haveSameSubject, isMoot, isReadMark, type Place, requestOf
 import { type Client, execute, explain, isRefused, OutcomeUnknown, Refused } from "./client";
 import { collectFiles, contentOf, type LocalFile } from "./local-files";
 import type { Store } from "./store";
-import { StoredOutbox } from "./unsent";
+import { StoredOutbox, watchReleases } from "./unsent";
 
 /** Sizes of the parts in which a file is uploaded. On slow lines they are small, because other calls wait behind them. */
 const PART_BYTES = { min: 16 << 10, max: 256 << 10 };
@@ -24,7 +24,7 @@ const PART_BYTES = { min: 16 << 10, max: 256 << 10 };
 const PART_MS = 2_000;
 /** Delay before another attempt, after a session has ended or no node has responded. */
 const RETRY_MS = 500;
-/** How often to look for the outboxes of tabs that were closed. */
+/** How often to look for the outboxes of tabs that have crashed, or were closed while this tab was hidden. */
 const ADOPT_MS = 30_000;
 const NO_RESPONSE = "No response arrived. Please check.";
 const FROM_LOST_TAB = "It waited in a tab that has crashed or doesn't respond. Please check.";
@@ -81,6 +81,7 @@ export class Outbox {
   readonly #ready: Promise<unknown>;
   readonly #timer = setInterval(() => void this.#adopt(), ADOPT_MS);
   readonly #stored: StoredOutbox;
+  readonly #watching = new AbortController();
   #isStopped = false;
 
   constructor(
@@ -90,6 +91,7 @@ export class Outbox {
   ) {
     this.#stored = new StoredOutbox(store);
     this.#ready = Promise.all([feed.sync(), this.#adopt()]);
+    watchReleases(() => void this.#adopt("adoptReleased"), this.#watching.signal);
     this.#run();
   }
 
@@ -139,6 +141,7 @@ export class Outbox {
     if (this.#isStopped) return;
     this.#isStopped = true;
     clearInterval(this.#timer);
+    this.#watching.abort();
     this.#stored.release();
   }
 
@@ -147,8 +150,8 @@ export class Outbox {
     return this.#stored.load().some(({ session, executedIn }) => session !== undefined && executedIn === undefined);
   }
 
-  async #adopt() {
-    await this.#stored.adoptOthers((entries) => {
+  async #adopt(method: "adoptOthers" | "adoptReleased" = "adoptOthers") {
+    await this.#stored[method]((entries) => {
       if (this.#isStopped) return false;
       // An entry may return to the tab that once had it. With a new key, no attempt from that time can change it.
       const adopted = this.#validated(entries).map((entry) => ({ ...entry, key: randomName() }));

@@ -52,6 +52,16 @@ const save = (store: Store, name: string, entries: readonly Entry[]): boolean =>
 /** Whether any tab has a change that isn't acknowledged yet, other than a read mark. */
 export const hasUnsent = (store: Store) => store.namesAfter(OUTBOX).some((name) => load(store, name).some(({ change }) => change.kind !== "readUpTo"));
 
+/**
+ * Calls `adopt` whenever this tab is visible and another tab may have released an outbox, until `signal` aborts. A hidden
+ * tab isn't called, so that a tab that is being reloaded gets its own entries back, and its user still sees them.
+ */
+export function watchReleases(adopt: () => void, signal: AbortSignal): void {
+  const adoptIfVisible = (): void => void (globalThis.document?.hidden || adopt());
+  addEventListener("storage", ({ key, newValue }) => key?.endsWith(RELEASED) && newValue !== null && adoptIfVisible(), { signal });
+  addEventListener("visibilitychange", adoptIfVisible, { signal });
+}
+
 /** The stored entries of one `Outbox`. It begins empty, and gets earlier entries only by adoption, even in the same tab. */
 export class StoredOutbox {
   #name = randomName();
@@ -87,7 +97,20 @@ export class StoredOutbox {
       const stored = (await tryLock(tabLock(other))) && localStorage.getItem(key);
       if (stored && adopt(JSON.parse(stored).items.map(fromLegacy).map(asUnknown))) localStorage.removeItem(key);
     }
-    for (const name of store.namesAfter(OUTBOX)) {
+    await this.#adoptEach(store.namesAfter(OUTBOX), adopt);
+  }
+
+  /**
+   * Like `adoptOthers`, but only for released outboxes. Just after a release, this tab's cache of the storage may still
+   * have the outbox's previous version, whose entries would be adopted a second time.
+   */
+  adoptReleased(adopt: (entries: Entry[]) => boolean): Promise<void> {
+    return this.#adoptEach(this.store.namesAfter(OUTBOX).filter((name) => name.endsWith(RELEASED)), adopt);
+  }
+
+  async #adoptEach(names: readonly string[], adopt: (entries: Entry[]) => boolean): Promise<void> {
+    const { store } = this;
+    for (const name of names) {
       if (withoutVersion(name) === withoutVersion(this.#name) || !(await tryLock(outboxLock(store, name)))) continue;
       const isTrusted = name.endsWith(RELEASED) && (await redeemTicket(name));
       // Read the entries after all waits, because another tab may have adopted them meanwhile.

@@ -60,6 +60,21 @@ for (const hasLocks of [true, false]) {
     deepEqual(await arrived(...tabs), TEXTS);
   });
 
+  test(`an open tab shows a closed tab's messages during the outage, and sends them first, ${how}`, async (t) => {
+    const { page, line, openTab, arrived } = await withQueuedTexts(t, { hasLocks });
+    line.mend();
+    const other = await openTab();
+    await arrived(page, other);
+    line.cut();
+    await send(page, "four");
+    await Promise.all([page.waitForEvent("close"), page.close({ runBeforeUnload: true })]);
+    await other.locator(".pending", { hasText: "four" }).waitFor({ timeout: 10_000 }); // Less than the interval of periodic adoption.
+    await send(other, "five");
+    line.mend();
+    await message(other, "five").waitFor();
+    deepEqual(await arrived(other), [...TEXTS, "four", "five"]);
+  });
+
   test(`a duplicated tab doesn't send the messages of the original again, ${how}`, async (t) => {
     const { page, line, arrived } = await withQueuedTexts(t, { hasLocks, staysLoggedIn: false });
     // A window that a page opens gets a copy of its session storage, as a duplicated tab does.
