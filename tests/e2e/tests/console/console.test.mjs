@@ -1,6 +1,6 @@
 // Tests in Chromium that the console shows only what is true. The tests share a browser and a cluster, and run in order.
 
-import { deepEqual, equal, match, rejects } from "node:assert/strict";
+import { deepEqual, doesNotMatch, equal, match, rejects } from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync, watch, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -329,6 +329,31 @@ test("a request of the chat shows only its own changes, and a demo offers only t
   await shows(demoPage.locator(".changed"), "Are you there?");
   await hasNone(demoPage.locator(".changed dt", { hasText: "login" }));
   await checkLayout(demoPage, "requests");
+});
+
+test("on a phone, the chat shows its selected collection, the number of its nodes, and no error for its timers", async (t) => {
+  const demo = await startDemo("--nodes", "5");
+  t.after(() => demo.stop());
+  // The page selects the largest collection, which messages move to a later row of the box.
+  const variables = { CHAT_ENDPOINTS: demo.endpoints, CHAT_PASSWORD: "only for this test", CHAT_STATE_DIR: join(FOLDER, "phone") };
+  for (const command of ["register", "login"]) await execute("chat", [command, "alice"], variables);
+  for (let sent = 0; sent < 10; sent++) await execute("chat", ["--user", "alice", "send", "alice", "A note"], variables);
+  const demoConsole = await startConsole(demo.endpoints);
+  t.after(() => demoConsole.stop());
+  const demoPage = await open(browser, demoConsole.address);
+  t.after(() => demoPage.close());
+  await demoPage.setViewportSize(VIEWPORTS[0]);
+  await goTo(demoPage, "Data");
+  const isInView = await demoPage.locator('.collections [aria-pressed="true"]').evaluate((pressed) => {
+    const [inner, outer] = [pressed, pressed.parentElement].map((element) => element.getBoundingClientRect());
+    return inner.top >= outer.top - 1 && inner.bottom <= outer.bottom + 1;
+  });
+  equal(isInView, true, "the selected collection is scrolled out of its box");
+  await goTo(demoPage, "Operate");
+  await shows(section(demoPage, "Members").getByRole("heading"), "5 nodes");
+  await shows(section(demoPage, "Timers"), "isn't a service");
+  await hasNone(section(demoPage, "Timers").getByRole("alert"));
+  doesNotMatch(await execute("replicator", ["log", "changes"], { REPLICATOR_ENDPOINTS: demo.endpoints }), /operator:timers/);
 });
 
 test("a chain's last replica is named when it is disconnected", async (t) => {

@@ -31,6 +31,9 @@ export interface Interface {
   $defs: Record<string, Schema>;
 }
 
+/** Whether `error`, a message of `replicator module interface`, says that the module isn't a service. */
+export const isNoService = (error = ""): boolean => error.includes("doesn't describe its methods");
+
 export interface Field {
   kind: "text" | "integer" | "number" | "boolean" | "json";
   /** Empty if the value is typed in. */

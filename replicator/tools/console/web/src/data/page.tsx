@@ -5,7 +5,7 @@ import { describeModule } from "../cluster/status";
 import { LoadStatus, useOutput } from "../view/load";
 import { EventList } from "./events";
 import { MethodForm } from "./form";
-import type { Interface } from "./methods";
+import { type Interface, isNoService } from "./methods";
 import { SqlTables } from "./sql";
 import { State } from "./state";
 
@@ -26,7 +26,7 @@ function Methods() {
   const service = useOutput<Interface>(["module", "interface"]);
   // The form outlives a failed load, because it holds the operator's input and the outcome of the last call.
   const described = useRef<Interface>(undefined);
-  const hasNoMethods = service.error?.includes("doesn't describe its methods");
+  const hasNoMethods = isNoService(service.error);
   described.current = hasNoMethods ? undefined : (service.value ?? described.current);
   const [chosen, choose] = useState("");
   const methods = described.current?.methods ?? [];

@@ -1,4 +1,4 @@
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 
 import { ask, download, exportState } from "../api";
 import { ActionStatus, useAction } from "../view/action";
@@ -29,6 +29,8 @@ export function State() {
   const collections = value?.collections ?? [];
   const largest = collections.filter(({ name }) => name !== FIELDS).toSorted((a, b) => b.rows * b.columns.length - a.rows * a.columns.length)[0];
   const collection = collections.find(({ name }) => name === chosen) ?? largest ?? collections[0];
+  const buttons = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => void (buttons.current && revealPressed(buttons.current)), [collection?.name]);
   return (
     <section aria-label="State" aria-busy={isLoading} class="panel state">
       <form class="row" onSubmit={(event) => event.preventDefault()}>
@@ -51,7 +53,7 @@ export function State() {
       {value && !collection && <p class="hint">The state is empty.</p>}
       {value && collection && (
         <>
-          <div class="collections" role="group" aria-label="Collections">
+          <div ref={buttons} class="collections" role="group" aria-label="Collections">
             {collections.map(({ name, rows }) => (
               <button key={name} type="button" aria-pressed={name === collection.name} onClick={() => choose(name)}>
                 {name === FIELDS ? "other values" : name} <small>{count(rows)}</small>
@@ -64,6 +66,12 @@ export function State() {
       )}
     </section>
   );
+}
+
+/** Scrolls `box` until its pressed button is in view. `scrollIntoView` would also scroll the page. */
+function revealPressed(box: HTMLElement): void {
+  const [outer, inner] = [box, box.querySelector('[aria-pressed="true"]')!].map((element) => element.getBoundingClientRect()) as [DOMRect, DOMRect];
+  box.scrollTop += Math.min(inner.top - outer.top, Math.max(0, inner.bottom - outer.bottom));
 }
 
 /** Spreadsheets in languages with a decimal comma expect semicolons between the cells. */

@@ -17,7 +17,7 @@ export function Members() {
       : propose({ title: "Add a node", command: ["member", "add", address], text: "The node copies the state from the others. It then votes, unless it is configured not to." });
   return (
     <section aria-label="Members" class="panel">
-      <h2>Members</h2>
+      <h2>Members {nodes.length > 1 && <small class="hint">{nodes.length} nodes</small>}</h2>
       <div class="loaded">
         {trouble.value && <p class="error" role="alert">{trouble.value}</p>}
         <ul class="list">

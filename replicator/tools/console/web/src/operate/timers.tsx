@@ -1,8 +1,10 @@
 import { useState } from "preact/hooks";
 
+import { ask } from "../api";
+import { isNoService } from "../data/methods";
 import { propose } from "../view/command";
 import { ListSection, More, useLimit } from "../view/list-section";
-import { LIVE, useOutput } from "../view/load";
+import { LIVE, useLoad } from "../view/load";
 import { count, cut, span, when } from "../view/units";
 
 interface Timer {
@@ -23,11 +25,12 @@ const DATE_MS_MAX = 8.64e15;
 export function Timers() {
   const [limit, showMore] = useLimit(30, 1_000);
   const [method, setMethod] = useState("");
-  const load = useOutput<{ total: number; timers: Timer[] }>(["timers", `--limit=${limit}`, ...(method ? [`--method=${method}`] : [])], LIVE);
+  const load = useLoad(`${limit} ${method}`, (signal) => listTimers(limit, method, signal), LIVE);
   const { total = 0, timers = [] } = load.value ?? {};
   const filter = <input type="search" placeholder="Only this method" aria-label="Method of the timers" onChange={({ currentTarget }) => setMethod(currentTarget.value.trim())} />;
   return (
     <ListSection title="Timers" load={load} filter={filter}>
+      {load.value === null && <p class="hint">This module isn't a service, so its timers can't be listed.</p>}
       {load.value && total === 0 && <p class="hint">{method ? "This method has no timers." : "There are no timers."}</p>}
       <ul class="list listed">
         {timers.map((timer) => (
@@ -47,6 +50,17 @@ export function Timers() {
       <More omitted={total - timers.length} showMore={showMore} />
     </ListSection>
   );
+}
+
+/** Returns null if the module isn't a service. `timers` would then fail, after its query was recorded in the audit log. */
+async function listTimers(limit: number, method: string, signal: AbortSignal) {
+  try {
+    await ask(["module", "interface"], { signal });
+  } catch (error) {
+    if (isNoService((error as Error).message)) return null;
+    throw error;
+  }
+  return ask<{ total: number; timers: Timer[] }>(["timers", `--limit=${limit}`, ...(method ? [`--method=${method}`] : [])], { signal });
 }
 
 /** Whether the timer is one of the workflow runtime's own, which `timers --end` refuses to end. */
