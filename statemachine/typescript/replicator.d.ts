@@ -392,13 +392,18 @@ declare module "replicator" {
      * Calls one of the `methods` of `routes`: any queries, and one request, unless the verb is GET or HEAD. The request
      * and the queries before it are one transaction, and only their arguments are logged. A refusal is thrown.
      *
-     * `scope` names the owner of the `Idempotency-Key`, for a caller whom only the service knows.
+     * The option `scope` calls {@link scope} first.
      */
     call<A, R>(
       method: Method<"request" | "query", A, R>,
       args: NoInfer<A>,
       options?: { scope?: string | number },
     ): Promise<R>;
+    /**
+     * Names the owner of the request's `Idempotency-Key`, for a caller whom only the service knows. Call this as soon as
+     * the caller is authenticated.
+     */
+    scope(owner: string | number): void;
     /** Returns an Argon2id hash with a new salt, to store. */
     hashPassword(password: string): Promise<string>;
     /** Compares a password with a result of `hashPassword`, or with a hash from another site. */

@@ -239,18 +239,9 @@ impl<'a> Context<'a> {
         Ok(self.keyed.is_none())
     }
 
-    /// Marks the call's new `key` as used for `login` and `scope` too. Returns false if it is marked there already.
-    ///
-    /// # Errors
-    /// If a response is stored there, as a module of 0.8 has done.
-    pub(crate) fn mark_key(&mut self, key: &str, login: Option<&User>, scope: &str) -> Result<bool, KeyError> {
-        let (Some(framework), Some(keyed)) = (&self.framework, &mut self.keyed) else { return Ok(true) };
-        match framework.once.begin(key, Sender { login, user: None, scope: Some(scope) }, b"", self.entry.time_us) {
-            Ok(Ok(_)) | Err(KeyError::Spent) => return Ok(false),
-            Ok(Err(marker)) => keyed.add_marker(marker),
-            Err(error) => return Err(error),
-        }
-        Ok(true)
+    /// Returns the responses that are stored by idempotency key. None in a query.
+    pub(crate) fn stored_answers(&self) -> Option<&StoredAnswers> {
+        self.framework.as_ref().map(|framework| &framework.once)
     }
 
     /// Whether nobody can predict the call's random numbers. False in queries, except in routes: watchers share

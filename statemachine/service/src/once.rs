@@ -136,8 +136,8 @@ pub(crate) struct Keyed {
     /// Set if the caller is logged in to an account, which then owns the key.
     of_account: Option<AccountKey>,
     request: [u8; 16],
-    /// The key in a second namespace, in which it is only marked as used.
-    marker: Option<Box<Keyed>>,
+    /// The key in further namespaces, in which it is only marked as used.
+    markers: Vec<OwnedKey>,
 }
 
 #[derive(Debug)]
@@ -151,13 +151,14 @@ impl Keyed {
     /// Gives the key to the login if the call has taken the login out of its account, as a logout does. A retry then
     /// comes without that account, and must still find the response. `user_of` resolves a login after the call.
     pub(crate) fn follow_login(mut self, user_of: impl FnOnce(User) -> Option<User>) -> Self {
-        self.of_account.take_if(|owner| user_of(owner.login.clone()).as_ref() != Some(&owner.account));
+        let left = self.of_account.take_if(|owner| user_of(owner.login.clone()).as_ref() != Some(&owner.account));
+        self.markers.extend(left.map(|owner| owner.key)); // The retry may also come from a new login of the account.
         self
     }
 
-    /// Lets [`StoredAnswers::end`] store `marker` too, with an empty response.
-    pub(crate) fn add_marker(&mut self, marker: Self) {
-        self.marker = Some(Box::new(marker));
+    /// Lets [`StoredAnswers::end`] also mark `key` as used in the namespace of `user` and `scope`.
+    pub(crate) fn add_marker(&mut self, key: &str, user: Option<&User>, scope: &str) {
+        self.markers.push(OwnedKey::new(user, Some(scope), key));
     }
 
     fn key(&self) -> &OwnedKey {
@@ -190,8 +191,12 @@ impl StoredAnswers {
             account: account.clone(),
             login: login.clone(),
         });
-        let keyed =
-            Keyed { of_login: OwnedKey::new(login, scope, key), of_account, request: hash(request), marker: None };
+        let keyed = Keyed {
+            of_login: OwnedKey::new(login, scope, key),
+            of_account,
+            request: hash(request),
+            markers: Vec::new(),
+        };
         // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
         let owned = [keyed.of_account.as_ref().map(|owner| &owner.key), Some(&keyed.of_login)];
         let stores = || owned.iter().flatten().filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
@@ -238,9 +243,13 @@ impl StoredAnswers {
 
     /// Stores the response of a request with a new key, and evicts expired responses, which may contain data that the
     /// service has since deleted. `seed` is the random seed of the request's log entry.
-    pub(crate) fn end(&mut self, mut keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
-        if let Some(marker) = keyed.as_mut().and_then(|keyed| keyed.marker.take()) {
-            self.end(Some(*marker), b"", now_us, seed);
+    pub(crate) fn end(&mut self, keyed: Option<Keyed>, answer: &[u8], now_us: i64, seed: [u8; 16]) {
+        for marker in keyed.iter().flat_map(|keyed| &keyed.markers) {
+            let store = if marker.is_vouched { self.vouched.get_or_insert_default() } else { &mut *self };
+            // Add it even if the ring has it already, because the earlier mark expires sooner.
+            let (key, answer) = ((&marker.bytes).into(), Cow::default());
+            let record = Record { since_us: now_us, key, request: [0; 16], answer, has_owner: true };
+            store.update(Some(&record), now_us, seed);
         }
         let record = keyed.as_ref().map(|keyed| Record {
             since_us: now_us,

@@ -36,9 +36,10 @@
  * @property {(user: string) => boolean} deleteAccount
  * @property {(name: string) => boolean} freeName
  * @property {(user: string, validMs: number) => {code?: string, error?: string}} passwordCode
- * @property {(name: string, args: unknown, scope: string) => number} askMethod src/routes.rs, like the next five.
+ * @property {(name: string, args: unknown) => number} askMethod src/routes.rs, like the next six.
  * @property {(password: string, hash?: string) => number} askPassword
  * @property {(number: number, resolve: (value: unknown) => void, refuse: (error: unknown) => void) => void} awaitAnswer
+ * @property {(scope: string) => void} setScope
  * @property {() => [token: string, hash: string]} newToken
  * @property {(token: string) => string} hashToken
  * @property {() => string | null} address

@@ -77,9 +77,11 @@ function handlerContext(methods, cx) {
     /** @type {(method: never, args?: unknown, options?: {scope?: string | number}) => Answer} */
     call(method, args = {}, options) {
       if (options) checkOptions("cx.call()", options, ["scope"]);
-      const scope = options?.scope ?? "";
-      return new Answer(engine.askMethod(names.get(method) ?? "", args, typeof scope === "number" ? `${scope}` : scope));
+      const scope = options?.scope ?? null;
+      if (scope !== null) own.scope(scope);
+      return new Answer(engine.askMethod(names.get(method) ?? "", args));
     },
+    scope: (/** @type {string | number} */ owner) => engine.setScope(typeof owner === "number" ? `${owner}` : owner),
     hashPassword: (/** @type {string} */ password) => new Answer(engine.askPassword(password)),
     /** @type {(password: string, hash: string) => Answer} */
     checkPassword: (password, hash) => new Answer(engine.askPassword(password, hash)),

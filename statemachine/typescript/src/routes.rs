@@ -27,8 +27,8 @@ use crate::{
 enum Question {
     /// A query, with its call in JSON.
     Query(&'static Function, String),
-    /// A request, with its call in MessagePack and the scope of its idempotency key.
-    Request(&'static Function, Vec<u8>, String),
+    /// A request, with its call in MessagePack.
+    Request(&'static Function, Vec<u8>),
     /// A password to hash, or to check against a hash.
     Password(String, Option<String>),
 }
@@ -56,6 +56,11 @@ pub(crate) fn install(native: &Value) {
                 ask(Question::Password(arguments.text(0)?.into(), hash.map(Into::into)))
             }),
             (c"awaitAnswer", await_answer),
+            (c"setScope", |arguments| {
+                let scope = arguments.text(0)?;
+                with_handler(|handler| handler.run.set_scope(&scope).unwrap_or_else(|why| abi::trap(why)))?;
+                Ok(Value::UNDEFINED)
+            }),
             (c"newToken", |_| {
                 let (token, hash) = with_handler(|handler| handler.run.new_token())?;
                 Ok(Value::array(vec![token.as_str().into(), hash.as_str().into()]))
@@ -77,7 +82,7 @@ fn with_handler<T>(run: impl FnOnce(&mut Handler) -> T) -> Result<T> {
     result.ok_or_else(|| Thrown::type_error("only a route's handler can do this, and no method"))
 }
 
-/// Implements `askMethod(name, args, scope)`.
+/// Implements `askMethod(name, args)`.
 fn ask_method(arguments: &Arguments<'_>) -> Result<Value> {
     with_handler(|_| ())?; // During the build, there is no definition yet.
     let function = definition::get().find(&arguments.text(0)?, &[Role::Request, Role::Query]);
@@ -85,7 +90,7 @@ fn ask_method(arguments: &Arguments<'_>) -> Result<Value> {
     let (Function { name, arguments: kind, .. }, given) = (function, arguments.get(1));
     ask(match function.role {
         Role::Query => Question::Query(function, format!("{{\"{name}\":{}}}", encode::to_json(kind, given, name)?)),
-        _ => Question::Request(function, encode::to_packed_call(kind, given, name)?, arguments.text(2)?.into()),
+        _ => Question::Request(function, encode::to_packed_call(kind, given, name)?),
     })
 }
 
@@ -138,8 +143,8 @@ impl Handler {
     fn answer(&self, script: &Script, question: Question) -> std::result::Result<Option<(bool, Value)>, String> {
         let (function, reply) = match question {
             Question::Query(function, call) => (function, self.run.query(script, call)?),
-            Question::Request(function, call, scope) => {
-                (function, self.after_all_awaited(self.run.request(&function.name, &call, &scope)?))
+            Question::Request(function, call) => {
+                (function, self.after_all_awaited(self.run.request(&function.name, &call)?))
             }
             Question::Password(password, hash) => {
                 return Ok(self.run.hash(&password, hash.as_deref()).map(|result| match hash {

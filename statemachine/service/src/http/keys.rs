@@ -1,9 +1,9 @@
 //! Decides who owns the `Idempotency-Key` of a request to a route.
 //!
 //! A key belongs to `cx.user`, and to the *scope*: a name that the handler gives to a caller whom only the service knows.
-//! The handler passes the scope with its request, but a retry may fail a check before that, as when it has bought the last
-//! item itself. So the key is also marked as used for the caller's tokens, which a run knows from its start. Callers
-//! without such tokens share one mark.
+//! A request with neither may come from anybody: from a guest who logs in before the retry, or from a member whose login
+//! has expired. So does a request whose handler ends before it names the scope. Such requests share their keys with all
+//! owners. To find those conflicts, each key is also *marked* in a common namespace. A mark only causes rejections.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::sha256;
 
 use super::{
+    call::digest,
     run::{TOKEN_BYTES, TOKEN_PREFIX, hash_token},
     wire::{self, Headers, KEY_SPENT, KeyOwner, REPLAYED},
 };
@@ -22,8 +23,8 @@ use crate::{
 
 /// The stored scope of a key for which the handler has named none: the result of [`hash_tokens`] for no tokens.
 const NO_SCOPE: &str = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU";
-/// The scope under which a key is marked as used, if the handler has named a scope and the caller has no tokens.
-const NO_TOKENS: &str = "-";
+/// The scope of the mark for a key that some owner has used.
+const OWNED: &str = "-";
 
 /// An idempotency key with its owners, as the log has it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -31,8 +32,9 @@ pub(super) struct RouteKey {
     key: String,
     /// A hash of the scope that the handler has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) scope: Option<String>,
-    /// A hash of the caller's bearer token and tokens from `new_token`, if there are any.
+    scope: Option<String>,
+    /// A hash of the caller's bearer token and tokens from `new_token`, if there are any. A module of 0.8 has stored
+    /// the key under it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tokens: Option<String>,
 }
@@ -41,16 +43,9 @@ pub(super) struct RouteKey {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UsedBy {
     Nobody,
-    /// An anonymous caller without tokens, who may or may not be the present caller.
+    /// Somebody who may or may not be the present caller.
     Anybody,
     Caller,
-}
-
-impl UsedBy {
-    /// Tells who has used a key that was found in the namespace of `login`.
-    const fn of(login: Option<&User>) -> Self {
-        if login.is_some() { Self::Caller } else { Self::Anybody }
-    }
 }
 
 impl RouteKey {
@@ -67,31 +62,46 @@ impl RouteKey {
         Some(Self { key, scope: None, tokens: (!tokens.is_empty()).then(|| hash_tokens(tokens)) })
     }
 
-    /// Tells who has used the key, as far as that is known without the handler's scope.
-    pub(super) fn used_by(&self, stored: &StoredAnswers, cx: &Context<'_>, login: Option<&User>) -> UsedBy {
-        let is_used = |login, user, scope| {
-            stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, cx.entry.time_us)
-        };
-        let owner = self.owning_login(login, cx.user.as_ref());
-        match self.tokens.as_deref() {
-            Some(tokens) if is_used(login, None, tokens) => UsedBy::Caller,
-            None if is_used(login, None, NO_TOKENS) => UsedBy::of(login),
-            _ if is_used(owner, cx.user.as_ref(), NO_SCOPE) => UsedBy::of(owner),
-            _ => UsedBy::Nobody,
+    /// Returns this key for the owner whom the handler has named `scope`. An empty name is no scope.
+    pub(super) fn with_scope(&self, scope: &str) -> Self {
+        Self { scope: (!scope.is_empty()).then(|| digest(scope)), ..self.clone() }
+    }
+
+    /// Tells who has used the key. `user` is the handler's `cx.user`.
+    pub(super) fn used_by(
+        &self,
+        stored: &StoredAnswers,
+        login: Option<&User>,
+        user: Option<&User>,
+        now_us: i64,
+    ) -> UsedBy {
+        let is_used =
+            |login, user, scope| stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, now_us);
+        let (owner, scope) = (self.owning_login(login, user), self.scope.as_deref());
+        let is_anonymous = owner.is_none() && scope.is_none();
+        if (!is_anonymous && is_used(owner, user, scope.unwrap_or(NO_SCOPE)))
+            || self.tokens.as_deref().is_some_and(|tokens| is_used(login, None, tokens))
+        {
+            return UsedBy::Caller;
         }
+        // With a user, only that user's scopes are in question.
+        let has_other_scope = match scope {
+            None => is_used(user, None, OWNED),
+            Some(_) => user.is_some() && is_used(owner, user, NO_SCOPE),
+        };
+        if has_other_scope || is_used(None, None, NO_SCOPE) { UsedBy::Anybody } else { UsedBy::Nobody }
     }
 
     /// Returns the login whose namespace has the key. A service's own token may look like a login secret, and its
-    /// renewal must not give its owner new keys.
+    /// renewal must not give a scope new keys.
     fn owning_login<'a>(&self, login: Option<&'a User>, user: Option<&User>) -> Option<&'a User> {
-        login.filter(|_| user.is_some() || (self.scope.is_none() && self.tokens.is_none()))
+        login.filter(|_| user.is_some() || self.scope.is_none())
     }
 
     /// Describes the key's namespace to the node.
-    pub(super) fn owner(&self, login: Option<&User>, user: Option<&User>) -> KeyOwner {
-        let name = |user: Option<&User>| user.map(User::to_string).unwrap_or_default();
-        let login = self.owning_login(login, user).filter(|_| user.is_none());
-        KeyOwner { user: name(user), login: name(login), scope: self.scope.clone().unwrap_or_default() }
+    pub(super) fn owner(&self, user: Option<&User>) -> KeyOwner {
+        let (user, scope) = (user.map(User::to_string).unwrap_or_default(), self.scope.clone().unwrap_or_default());
+        KeyOwner { user, scope, ..KeyOwner::default() }
     }
 
     /// Responds with the stored reply to `call`, and returns true, if there is one.
@@ -100,22 +110,31 @@ impl RouteKey {
     /// If the key can't be used for `call`.
     pub(super) fn replay(&self, cx: &mut Context<'_>, login: Option<&User>, call: &[u8]) -> Result<bool, String> {
         let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
-        let whose = if owner.is_none() && self.scope.is_none() { ", perhaps for another caller" } else { "" };
-        let explain = |error| match error {
-            KeyError::Reused(_) => format!("{KEY_SPENT}{whose}: {error}"),
+        let is_shared = owner.is_none() && self.scope.is_none();
+        let explain = |error, is_shared| match error {
+            KeyError::Reused(_) if is_shared => format!("{KEY_SPENT}, perhaps for another caller: {error}"),
+            KeyError::Reused(_) => format!("{KEY_SPENT}: {error}"),
             _ => error.to_string(),
         };
-        if cx.replay(&self.key, owner, Some(scope), call).map_err(explain)? {
+        if cx.replay(&self.key, owner, Some(scope), call).map_err(|error| explain(error, is_shared))? {
             cx.answer.push(REPLAYED);
             return Ok(true);
         }
-        // One token may act for several scopes, whose keys are separate.
-        let mark = self.tokens.as_deref().or(self.scope.as_ref().map(|_| NO_TOKENS));
-        let marked = mark.map_or(Ok(true), |mark| cx.mark_key(&self.key, login, mark));
-        match marked.map_err(explain)? || self.scope.is_some() {
-            true => Ok(false),
-            false => Err(explain(KeyError::Reused(self.key.clone()))),
+        let (Some(mut keyed), Some(stored)) = (cx.keyed.take(), cx.stored_answers()) else { return Ok(false) };
+        match self.used_by(stored, login, cx.user.as_ref(), cx.entry.time_us) {
+            UsedBy::Nobody => {}
+            used_by => return Err(explain(KeyError::Reused(self.key.clone()), used_by == UsedBy::Anybody)),
         }
+        if cx.user.is_some() || self.scope.is_some() {
+            keyed.add_marker(&self.key, None, OWNED);
+        } else if login.is_some() {
+            keyed.add_marker(&self.key, None, NO_SCOPE); // A visitor's key counts as an anonymous one.
+        }
+        if cx.user.is_some() && self.scope.is_some() {
+            keyed.add_marker(&self.key, cx.user.as_ref(), OWNED);
+        }
+        cx.keyed = Some(keyed);
+        Ok(false)
     }
 }
 

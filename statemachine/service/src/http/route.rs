@@ -2,7 +2,6 @@
 
 use std::{
     any::Any,
-    cell::RefCell,
     future::pending,
     pin::pin,
     ptr::NonNull,
@@ -31,12 +30,11 @@ pub struct Route<S> {
     /// A reference would need a lifetime parameter, which an async function can't leave out.
     state: NonNull<S>,
     run: Rc<Run>,
-    scope: RefCell<String>,
 }
 
 /// Polls a `handler` once. Returns None if it waits.
 pub fn poll_handler<S>(state: &S, run: &Rc<Run>, handler: impl AsyncFnOnce(&Route<S>) -> Response) -> Option<Response> {
-    let route = Route { state: state.into(), run: run.clone(), scope: RefCell::default() };
+    let route = Route { state: state.into(), run: run.clone() };
     match pin!(handler(&route)).poll(&mut task::Context::from_waker(Waker::noop())) {
         Poll::Ready(response) => Some(response),
         Poll::Pending => None,
@@ -116,9 +114,13 @@ impl<S: Service> Route<S> {
         run::hash_token(token)
     }
 
-    /// Names the owner of the request's `Idempotency-Key`, for a caller whom only the service knows.
+    /// Names the owner of the request's `Idempotency-Key`, for a caller whom only the service knows. Call this as soon
+    /// as the caller is authenticated.
+    ///
+    /// # Panics
+    /// If the handler has named another owner already, or has called its request without one.
     pub fn scope(&self, owner: impl ToString) -> &Self {
-        self.scope.replace(owner.to_string());
+        self.run.set_scope(&owner.to_string()).unwrap_or_else(|why| panic!("{why}"));
         self
     }
 
@@ -136,7 +138,7 @@ impl<S: Service> Route<S> {
         let serializer = rmp_serde::Serializer::new(&mut packed).with_struct_map();
         let encoded = One(call.method, &call.arguments).serialize(&mut serializer.with_human_readable());
         encoded.unwrap_or_else(|why| panic!("the arguments of {} can't be encoded: {why}", call.method));
-        let reply = self.run.request(call.method, &packed, &self.scope.borrow());
+        let reply = self.run.request(call.method, &packed);
         decode_reply(call.method, &wait(reply).await, call.returns_result)
     }
 }

@@ -5,7 +5,7 @@
 //! had seen when it called the request. So it takes the same path to that call, although the state has changed.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
 };
 
@@ -76,7 +76,10 @@ pub struct Run {
     /// The user whom the node has authenticated.
     login: Option<User>,
     key: Option<RouteKey>,
-    key_used_by: UsedBy,
+    /// The name that the handler has given to the key's owner. Empty until then.
+    scope: RefCell<String>,
+    /// The scope at the time of the first check of a password that a used key must prevent.
+    scope_at_check: OnceCell<String>,
     seed: String,
     draws: Cell<u32>,
     hashes: Vec<Hashed>,
@@ -124,11 +127,6 @@ pub(crate) fn answer<S: Service>(
     };
     let reading_verb = ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb);
     let key = reading_verb.is_none().then(|| RouteKey::find(&head.headers, login.as_ref())).flatten();
-    let key_used_by = match (&reply, &key) {
-        (Some(reply), _) if reply.as_bytes().ends_with(&[wire::REPLAYED]) => UsedBy::Caller,
-        (None, Some(key)) => key.used_by(stored, &cx, login.as_ref()),
-        _ => UsedBy::Nobody,
-    };
     let run = Rc::new(Run {
         entry,
         user: journal.user.clone(),
@@ -137,7 +135,8 @@ pub(crate) fn answer<S: Service>(
         reading_verb,
         login,
         key,
-        key_used_by,
+        scope: RefCell::default(),
+        scope_at_check: OnceCell::new(),
         seed: given.seed,
         draws: Cell::new(0),
         hashes: given.hashes,
@@ -150,7 +149,7 @@ pub(crate) fn answer<S: Service>(
     (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
     HAS_READ.set(false);
     let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));
-    Ok(run.finish(response))
+    Ok(run.finish(response, stored))
 }
 
 /// The journal of the run that has called the request, and the request's reply.
@@ -189,12 +188,24 @@ impl Run {
         Ok(Some(reply))
     }
 
-    /// Returns the reply to the request `method`. `call` is its call in MessagePack. Callers with different `scope`s
-    /// have separate idempotency keys.
+    /// Names the owner of the idempotency key. Callers with different scopes have separate keys.
+    ///
+    /// # Errors
+    /// If the handler has named another owner already, or has called its request without one.
+    pub fn set_scope(&self, scope: &str) -> Result<(), &'static str> {
+        match self.scope.replace(scope.to_owned()) {
+            earlier if earlier == scope => Ok(()),
+            earlier if !earlier.is_empty() => Err("the handler has named two different scopes"),
+            _ if self.has_called.get() => Err("the handler names its scope after its request: name it before"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the reply to the request `method`. `call` is its call in MessagePack.
     ///
     /// # Errors
     /// If the handler may call no request here, or has strayed from its earlier run.
-    pub fn request(&self, method: &str, call: &[u8], scope: &str) -> Result<Option<String>, String> {
+    pub fn request(&self, method: &str, call: &[u8]) -> Result<Option<String>, String> {
         if let Some(verb) = self.reading_verb {
             return Err(format!("a {verb} changes nothing, so its handler can't call the request {method}"));
         }
@@ -214,14 +225,14 @@ impl Run {
             Some(_) => return Err(STRAYED.to_owned()),
             None => {
                 self.journal.borrow_mut().call = fingerprint;
-                self.pause.replace(Some(self.encode_call(call, scope)));
+                self.pause.replace(Some(self.encode_call(call)));
             }
         }
         Ok(None)
     }
 
     /// Returns the result of a run that waits for `call`, or a rejection if the next run would be too large.
-    fn encode_call(&self, call: &[u8], scope: &str) -> Vec<u8> {
+    fn encode_call(&self, call: &[u8]) -> Vec<u8> {
         let journal = self.journal.borrow();
         let encoded = rmp_serde::to_vec(&*journal).expect("memory takes everything");
         let room = self.spare_bytes.saturating_sub(encoded.len() + HEAD_GROWTH_BYTES);
@@ -229,11 +240,8 @@ impl Run {
             let why = "the request and the results of its queries are too large for the cluster's limit on a request";
             return Response::from(why).with_status(413).encode(Outcome::Ok);
         }
-        let mut once = self.key.clone();
-        let key_owner = once.as_mut().map(|key| {
-            key.scope = (!scope.is_empty()).then(|| call::digest(scope));
-            key.owner(self.login.as_ref(), self.user.as_ref())
-        });
+        let once = self.key.as_ref().map(|key| key.with_scope(&self.scope.borrow()));
+        let key_owner = once.as_ref().map(|key| key.owner(self.user.as_ref()));
         let conditions = Conditions {
             once,
             user: journal.user.clone(),
@@ -246,11 +254,9 @@ impl Run {
 
     /// Returns the [result](Hashed::result) of hashing `password`, or of checking it against `hash`.
     pub fn hash(&self, password: &str, hash: Option<&str>) -> Option<Option<String>> {
-        // A request that counts failed logins is executed once for each key, so it would miss all further guesses.
         let is_before_replay = self.reply.is_some() && !self.has_called.get();
-        if hash.is_some() && self.key_used_by != UsedBy::Nobody && !is_before_replay {
-            self.pause.replace(Some(self.reject_used_key("no password is checked under it again")));
-            return None;
+        if hash.is_some() && !is_before_replay {
+            self.scope_at_check.get_or_init(|| self.scope.borrow().clone());
         }
         let asked = Password { password: password.to_owned(), hash: hash.map(str::to_owned) };
         let hashed = self.hashes.iter().find(|hashed| hashed.asked == asked);
@@ -289,7 +295,13 @@ impl Run {
     }
 
     /// Returns the query's result. `response` is None if the handler hasn't finished.
-    fn finish(&self, response: Option<Response>) -> Vec<u8> {
+    fn finish(&self, response: Option<Response>, stored: &StoredAnswers) -> Vec<u8> {
+        // A request that counts failed logins is executed once for each key, so it would miss all further guesses.
+        let used_by = self.scope_at_check.get().map_or(UsedBy::Nobody, |scope| self.key_used_by(stored, scope));
+        if used_by != UsedBy::Nobody {
+            statemachine::discard_lines();
+            return self.reject_used_key(used_by, "no password is checked under it again");
+        }
         let Some(response) = response else {
             let pause = self.pause.take();
             let pause = pause.expect("the handler waits for something that never comes: it can await only its `cx`");
@@ -299,13 +311,24 @@ impl Run {
         match (self.has_called.get(), self.reply.is_some()) {
             (true, false) => panic!("the handler has responded without waiting for its request, which wasn't executed"),
             (false, true) => panic!("{STRAYED}"),
-            (false, false) => match (self.key_used_by, response.status.unwrap_or(200)) {
+            (false, false) => match (self.key_used_by(stored, &self.scope.borrow()), response.status.unwrap_or(200)) {
                 // 401 says nothing about the earlier request, and lets the client renew its credentials.
                 (UsedBy::Nobody, _) | (UsedBy::Anybody, 401) => self.encode_response(&response),
                 // The client would take "sold out" for the outcome of its earlier request, which may have bought the item.
-                _ => self.reject_used_key("the handler no longer reaches that call"),
+                (used_by, _) => self.reject_used_key(used_by, "the handler no longer reaches that call"),
             },
             (true, true) => self.encode_response(&response),
+        }
+    }
+
+    /// Tells who has used the idempotency key before this HTTP request, if its owner is `scope`.
+    fn key_used_by(&self, stored: &StoredAnswers, scope: &str) -> UsedBy {
+        match (&self.reply, &self.key) {
+            (Some(reply), _) if reply.as_bytes().ends_with(&[wire::REPLAYED]) => UsedBy::Caller,
+            (None, Some(key)) => {
+                key.with_scope(scope).used_by(stored, self.login.as_ref(), self.user.as_ref(), self.entry.time_us)
+            }
+            _ => UsedBy::Nobody,
         }
     }
 
@@ -319,9 +342,9 @@ impl Run {
     }
 
     /// Returns the response to a retry that can't get its first result, and `why` not.
-    fn reject_used_key(&self, why: &str) -> Vec<u8> {
+    fn reject_used_key(&self, used_by: UsedBy, why: &str) -> Vec<u8> {
         const SHARED: &str = "this idempotency key was used already, perhaps by another caller or for a failed login";
-        let why = format!("{}, and {why}", if self.key_used_by == UsedBy::Anybody { SHARED } else { wire::KEY_SPENT });
+        let why = format!("{}, and {why}", if used_by == UsedBy::Anybody { SHARED } else { wire::KEY_SPENT });
         self.encode_response(&Response::json(&One("invalid", &why)).with_status(409))
     }
 }

@@ -98,7 +98,7 @@ impl Ring {
         }
     }
 
-    /// Appends and indexes a record whose key is new. `seed` must be unknown to callers.
+    /// Appends and indexes a record, which hides older records with the same key. `seed` must be unknown to callers.
     pub(super) fn insert(&mut self, record: &Record<'_>, seed: [u8; 16]) {
         self.append(record);
         let position = self.len() - 1;

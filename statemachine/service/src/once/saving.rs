@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `keys` is in order of arrival. So is `answers`, except that earlier releases have sorted it. Modules of 0.8
-//! and earlier skip `spent`.
+//! and earlier skip `spent`. A key that is only marked as used, with an empty answer, may occur several times.
 
 use std::{borrow::Cow, fmt};
 

@@ -1,6 +1,6 @@
 //! Tests routes in a service with fields.
 
-use std::{collections::BTreeSet, pin::pin, task};
+use std::{collections::BTreeSet, pin::pin, task, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use service::{Context, HttpRequest, Response, Route, SessionId, User, service, testing::Harness};
@@ -80,11 +80,16 @@ impl Door {
                 None => return Ok("a signed token".into()),
             },
             "/code" => drop(cx.scope(key).knock(vec![]).await),
+            "/named-last" if cx.scope(key).has_token(String::new()).await => {
+                return Ok(Response::default().with_status(402));
+            }
             "/last" if cx.has_token(String::new()).await => return Ok(Response::default().with_status(402)),
-            "/last" => cx.scope(key).add_token(String::new()).await,
+            "/last" | "/named-last" => cx.scope(key).add_token(String::new()).await,
             "/hasty" => drop(pin!(knock()).poll(&mut task::Context::from_waker(task::Waker::noop()))),
             "/login" | "/logout" => return Ok(Response::default().with_status(401)),
             "/peek" if cx.state().knocks == 0 => drop(knock().await),
+            "/late" => drop((cx.knock(vec![]).await, cx.scope("ann"))),
+            "/renamed" => drop(cx.scope("ann").scope("bob")),
             "/twice" => drop((knock().await, knock().await)),
             "/echo" => return Ok(cx.echo(text.parse().unwrap_or_default()).await.into()),
             "/chance" => drop((cx.draw().await, knock().await)),
@@ -170,7 +175,8 @@ fn key_that_is_repeated_with_ten_other_guesses_tells_nothing_more() {
             (text(&response).0, text(&response).1.to_owned())
         };
         let statuses = Vec::from_iter((0..=10).map(|code| guess(&code.to_string()).0));
-        assert_eq!(statuses, [vec![200], vec![if is_in_body { 422 } else { 200 }; 10]].concat());
+        let is_same_request = !is_in_body && !scope.is_empty();
+        assert_eq!(statuses, [vec![200], vec![if is_same_request { 200 } else { 422 }; 10]].concat());
         let [wrong, right, retry] = ["11", "right", "0"].map(guess);
         assert_eq!((wrong.0, &right, retry.0), (422, &wrong, 200), "{is_in_body} {scope} {then:?}");
         assert_eq!((door.state().knocks, door.state().tokens.len()), (1, 0));
@@ -193,25 +199,74 @@ fn scopes_that_share_a_token_and_a_key_each_get_their_own_result_at_a_retry() {
 fn exhausted_key_still_serves_other_users() {
     let mut door = Harness::<Door>::new();
     let keyed = |path, body: u32| post(path, body.to_string()).with_header("idempotency-key", "1");
-    (0..20).for_each(|guess| drop(door.fetch(None, &keyed("/code", guess))));
-    let cy = User::from("certificate:cy");
+    let [bob, cy] = ["certificate:bob", "certificate:cy"].map(User::from);
+    (0..20).for_each(|guess| drop(door.fetch(&bob, &keyed("/code", guess))));
     assert_eq!(["/logout", "/"].map(|path| door.fetch(&cy, &keyed(path, 0)).status), [Some(401), Some(418)]);
 }
 
 #[test]
 fn retry_for_the_last_item_learns_that_it_has_got_it() {
     let own = format!("theme=dark; session=rsmtoken{}", "a".repeat(35));
-    for (header, ann, bob) in
-        [("authorization", "Bearer ann", "Bearer bob"), ("cookie", &own, &own.replace("aa", "b1"))]
-    {
-        let mut door = Harness::<Door>::new();
-        let mut buy = |scope, token| {
-            let request = post("/last", "").with_header("idempotency-key", "1").with_header("key", scope);
-            let response = door.fetch(None, &request.with_header(header, token));
-            (text(&response).0, text(&response).1.contains("executed already"))
+    for (header, ann, renewed, bob) in [
+        ("authorization", "Bearer ann", "Bearer renewed", "Bearer bob"),
+        ("cookie", &own, &own.replace("aa", "a2"), &own.replace("aa", "b1")),
+        ("authorization", "Bearer gateway", "Bearer gateway", "Bearer gateway"),
+    ] {
+        let buy_at = |path| {
+            let mut door = Harness::<Door>::new();
+            [("ann", ann), ("ann", ann), ("ann", renewed), ("bob", bob)].map(|(scope, token)| {
+                let request = post(path, "").with_header("idempotency-key", "1").with_header("key", scope);
+                let response = door.fetch(None, &request.with_header(header, token));
+                (text(&response).0, text(&response).1.contains("executed already"))
+            })
         };
-        assert_eq!([buy("ann", ann), buy("ann", ann), buy("bob", bob)], [(200, false), (409, true), (402, false)]);
+        assert_eq!(buy_at("/named-last"), [(200, false), (409, true), (409, true), (402, false)]);
+        // This handler ends before it names the caller, so it can't be told whose key it is.
+        assert_eq!(buy_at("/last"), [(200, false), (409, false), (409, false), (409, false)]);
     }
+}
+
+#[test]
+fn shared_key_stays_used_for_a_day_after_its_last_use() {
+    let mut door = Harness::<Door>::new();
+    let mut statuses = Vec::new();
+    for (path, scope, hours) in [("/", "bob", 23), ("/last", "ann", 23), ("/last", "ann", 3), ("/last", "ann", 0)] {
+        let request = post(path, "").with_header("idempotency-key", "1").with_header("key", scope);
+        statuses.push(text(&door.fetch(None, &request)).0);
+        door.advance(Duration::from_hours(hours));
+        door.fetch(None, &post("/", "")); // A request evicts the expired keys.
+        door = door.swap("").unwrap();
+    }
+    assert_eq!(statuses, [418, 200, 409, 402]);
+}
+
+#[test]
+fn retry_that_has_gained_or_lost_its_owner_is_neither_executed_nor_told_that_its_item_is_sold_out() {
+    let [visitor, other_visitor, member] = ["login:1", "login:2", "certificate:ann"].map(User::from);
+    let guests = [(None, ""), (Some(&visitor), "")];
+    let owners = [(None, "ann"), (Some(&other_visitor), "ann"), (Some(&member), ""), (Some(&member), "ann")];
+    let pairs = guests.into_iter().flat_map(|guest| owners.map(|owner| [guest, owner]));
+    for tries in pairs.chain([[owners[2], owners[3]], guests]).flat_map(|[one, other]| [[one, other], [other, one]]) {
+        for (path, expected) in [("/", [418, 422]), ("/named-last", [200, 409]), ("/last", [200, 409])] {
+            let mut door = Harness::<Door>::new();
+            let statuses = tries.map(|(login, scope)| {
+                let request = post(path, "").with_header("idempotency-key", "1").with_header("key", scope);
+                text(&door.fetch(login, &request.with_header("authorization", &format!("Bearer {scope}1")))).0
+            });
+            assert_eq!(statuses, expected, "{path} {tries:?}");
+        }
+    }
+}
+
+#[test]
+fn visitors_with_one_key_never_get_each_others_result() {
+    let mut door = Harness::<Door>::new();
+    let statuses = ["ann", "bob", "ann"].map(|name| {
+        let request = post("/", "").with_header("idempotency-key", "1");
+        let request = request.with_header("authorization", &format!("Bearer {name}"));
+        text(&door.fetch(&User::from(&*format!("login:{name}")), &request)).0
+    });
+    assert_eq!((statuses, door.state().knocks), ([418, 422, 418], 1));
 }
 
 #[test]
@@ -220,7 +275,8 @@ fn retry_for_the_last_item_with_other_credentials_is_not_told_that_it_is_sold_ou
     for (login, scope, text_part) in [
         (None, "ann", "perhaps by another"),
         (None, "", "perhaps by another"),
-        (Some(&member), "ann", "executed already"),
+        (Some(&member), "ann", "perhaps by another"),
+        (Some(&member), "", "executed already"),
     ] {
         let mut door = Harness::<Door>::new();
         let mut buy = |key, cookie| {
@@ -312,6 +368,8 @@ fn breach_of_a_rule_is_a_fault_that_names_it() {
     for (request, cause) in [
         (post("/peek", ""), "has read data itself before it calls knock"),
         (post("/twice", ""), "knock is its second"),
+        (post("/late", ""), "names its scope after its request"),
+        (post("/renamed", ""), "two different scopes"),
         (post("/echo", "1048576"), "the result has 1048585 bytes"),
         (post("/hasty", ""), "without waiting for its request"),
         (post("/forever", ""), "something that never comes"),

@@ -204,6 +204,15 @@ for (const credit of [5, 1_000]) {
   assert.deepEqual(await rows("select credit from user where id = 1"), [[credit - bought]]);
 }
 
+// The buyer of the last item retries, also with another token. Somebody else with the same key learns that it is gone.
+await rows("--write", "update user set credit = iif(id = 1, 1, 0)");
+await expect(201, "POST /buy", note("last", key("last")));
+for (const headers of [{}, bearer((await logIn(ann)).token)]) {
+  await expectRejection(409, "POST /buy", note("last", key("last", headers)), /executed already/);
+}
+await expectRejection(402, "POST /buy", note("last", key("last", bob)), /no credit/);
+await rows("--write", "update user set credit = 5");
+
 // Files
 const [large, small, form] = [randomBytes(900_000), randomBytes(20_000), new FormData()];
 const download = () => expect(200, "GET /notes/1/file");

@@ -66,8 +66,11 @@ function fail(status, error) {
 }
 const parse = (c) => c.req.json().catch(() => fail(400, "the body is unexpected"));
 const token = (c) => getCookie(c, "sid") ?? c.req.header("authorization")?.split(" ")[1] ?? "";
-const me = async (c) =>
-  (await c.env.call(methods.user_of, { hash: c.env.hashToken(token(c)) })) ?? fail(401, "log in first");
+async function me(c) {
+  const user = (await c.env.call(methods.user_of, { hash: c.env.hashToken(token(c)) })) ?? fail(401, "log in first");
+  c.env.scope(user);
+  return user;
+}
 const callAs = (c, user, method, values) => c.env.call(method, { user, ...values }, { scope: String(user) });
 
 async function changeNote(c, method, values) {
@@ -105,7 +108,7 @@ app.post("/users", async (c) => {
 });
 app.post("/login", async (c) => issueToken(c, await checkLogin(c, await parse(c))));
 app.post("/logout", async (c) => {
-  await c.env.call(methods.drop_token, { hash: c.env.hashToken(token(c)) }, { scope: String(await me(c)) });
+  await c.env.call(methods.drop_token, { hash: c.env.hashToken(token(c)) }, { scope: await me(c) });
   return c.body(null, 204);
 });
 app.get("/me", async (c) => c.json({ id: await me(c), token: token(c) }));
