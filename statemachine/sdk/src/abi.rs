@@ -89,7 +89,9 @@ impl<M: StateMachine> Cell<M> {
         let (guest, len) = self.input(ptr, len);
         let begun = guest.init(len);
         #[cfg(feature = "allocator")]
-        memory::establish();
+        if begun.is_ok() {
+            memory::establish(); // If it hit the memory limit, the host would take that for the cause of a refusal.
+        }
         status_code(begun)
     }
 
@@ -180,7 +182,7 @@ fn before_call<M>(guest: &mut Guest<M>) -> u64 {
 }
 
 /// Traps if the memory reserve was released and can't be reallocated, and the call has grown `machine_bytes` beyond
-/// `before`. The host then rolls the call back.
+/// `before`. The host then rolls the call back. Otherwise keeps free heap space for queries.
 #[cfg(feature = "allocator")]
 #[inline]
 fn after_call<M>(guest: &Guest<M>, before: u64) {
@@ -188,6 +190,7 @@ fn after_call<M>(guest: &Guest<M>, before: u64) {
         set_message(format_args!("out of memory"));
         core::arch::wasm32::unreachable()
     }
+    memory::keep_headroom();
 }
 
 /// Implements `rsm_interface`. The text is never freed, because the host drops this instance after the call.

@@ -5,6 +5,9 @@
 //! call has left more memory allocated than before, the call traps and is rolled back. So queries and deletions still
 //! work at the memory limit, and only growth is rejected.
 //!
+//! The allocator also keeps *headroom*: free heap space for queries. The host can't undo a query's growth of the wasm
+//! memory, so it would need a new instance after each such query.
+//!
 //! Enabled by the Cargo feature `allocator`. Without the feature, a module can install another allocator.
 
 use std::{
@@ -17,6 +20,10 @@ use std::{
 const RESERVE_BYTES: usize = 256 << 10;
 /// Minimum size of the out-of-memory reserve. If this allocation fails too, the module runs without a reserve.
 const RESERVE_BYTES_MIN: usize = 16 << 10;
+/// The free space for queries that a growing state leaves in the heap, unless the memory is at its limit.
+const HEADROOM_BYTES: usize = 1 << 20;
+/// How much requests may allocate before the headroom is checked again. A check dirties pages, which the host copies.
+const HEADROOM_STEP_BYTES: usize = 256 << 10;
 
 /// Bytes in use: the allocated bytes, including the reserve even while it is released, minus `REUSABLE`. Exported to
 /// the host (docs/reference/guest-abi.md).
@@ -28,6 +35,8 @@ static REUSABLE: AtomicU64 = AtomicU64::new(0);
 static RESERVE: AtomicPtr<u8> = AtomicPtr::new(ptr::null_mut());
 /// Size of the memory reserve in bytes. 0 if there is none.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
+/// The lowest result of [`allocated`] since the headroom was last checked.
+static ALLOCATED_MIN: AtomicU64 = AtomicU64::new(0);
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -121,7 +130,7 @@ pub(crate) fn begin() {
     IN_USE.store(IN_USE.load(Relaxed) + before_heap, Relaxed);
 }
 
-/// Allocates the memory reserve, after the machine was created or restored.
+/// Allocates the memory reserve and the headroom, after the machine was created or restored.
 pub(crate) fn establish() {
     give_up_reserve();
     let before = RESERVED.load(Relaxed);
@@ -130,6 +139,30 @@ pub(crate) fn establish() {
     let reserved = sizes.find(|bytes| take_reserve(*bytes)).unwrap_or(0);
     RESERVED.store(reserved, Relaxed);
     IN_USE.store(IN_USE.load(Relaxed) + reserved as u64 - before as u64, Relaxed);
+    make_headroom();
+}
+
+/// Restores the headroom, if requests have allocated enough since the last check to have reduced it.
+#[inline]
+pub(crate) fn keep_headroom() {
+    match allocated().checked_sub(ALLOCATED_MIN.load(Relaxed)) {
+        None => ALLOCATED_MIN.store(allocated(), Relaxed),
+        Some(growth) if growth > HEADROOM_STEP_BYTES as u64 => make_headroom(),
+        Some(_) => {}
+    }
+}
+
+/// Grows the heap if it lacks the headroom. Wasm memory never shrinks, so the freed block stays available.
+#[cold]
+fn make_headroom() {
+    ALLOCATED_MIN.store(allocated(), Relaxed);
+    let layout = reserve_layout(HEADROOM_BYTES + HEADROOM_STEP_BYTES);
+    // SAFETY: the size isn't 0. `black_box` keeps the compiler from removing the unused allocation.
+    let block = std::hint::black_box(unsafe { System.alloc(layout) });
+    if !block.is_null() {
+        // SAFETY: the block was just allocated with this layout.
+        unsafe { System.dealloc(block, layout) };
+    }
 }
 
 /// Returns true if the reserve was released and hasn't been reallocated yet.

@@ -1,10 +1,31 @@
-//! Tests brief queries that a node answers on several threads.
+//! Tests brief queries, which a node answers in reused instances and on several threads.
 
-use std::cell::Cell;
+use std::{cell::Cell, collections::BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use replicator_client::Consistency;
 use replicator_tests::{module, scenario};
+
+/// A query that grows the memory costs its instance, so the SDK keeps free space in the heap.
+#[test]
+fn growing_service_always_has_free_memory_for_queries() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("shop")).await?;
+        let session = cluster.builder_of(0).build()?.open_session(None).await?;
+        let mut sizes = BTreeSet::new();
+        for _ in 0..12 {
+            session.execute(r#"{"fill":{"count":1000}}"#).await?;
+            let listed = cluster.replicator(&["limits", "-o", "json"]).await?.exits(0)?.json()?;
+            let limit = listed["limits"].as_array().into_iter().flatten().find(|it| it["name"] == "memory_pages");
+            let used = limit.and_then(|limit| limit["used"].as_u64()).context("no use of memory")? << 16;
+            let size = cluster.status(0).await?.memory_bytes;
+            ensure!(size >= used + (1 << 20), "{used} of {size} bytes are used");
+            sizes.insert(size);
+        }
+        ensure!(sizes.len() > 2, "the memory has hardly grown: {sizes:?}");
+        Ok(())
+    });
+}
 
 #[test]
 #[ignore = "compiles a module with SQLite: make test-all"]
