@@ -83,6 +83,15 @@ pub(crate) fn account(global: &Global, store: &Store) -> Result<String> {
         .ok_or_else(|| not_logged_in("nobody is logged in; run `chat login NAME`, or `chat register NAME` before it"))
 }
 
+/// When [`Account::mark`] sends its marks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Now,
+    /// Within [`MARK_INTERVAL`] of the last marks, the marks are only saved with the login, until [`Account::marks_due`].
+    /// No command of this login shows saved messages again.
+    Soon,
+}
+
 pub(crate) struct Account {
     pub(crate) name: String,
     pub(crate) session: Session,
@@ -98,7 +107,7 @@ pub(crate) struct Account {
     pub(crate) global: Global,
     /// When marks were last sent.
     pub(crate) marked_at: Option<Instant>,
-    /// When the marks that [`Account::mark_soon`] has deferred must be sent with [`Account::mark`].
+    /// When the marks that [`Urgency::Soon`] has deferred must be sent.
     pub(crate) marks_due: Option<Instant>,
 }
 
@@ -211,9 +220,17 @@ impl Account {
         lineage: Lineage,
         shown: Vec<(u64, u64)>,
         cursor: Option<Cursor>,
+        urgency: Urgency,
     ) -> Result<()> {
-        self.marks_due = None;
+        // Each save rewrites all deferred marks, so their number is limited.
+        let may_defer = urgency == Urgency::Soon && self.login.unmarked.len() + shown.len() < PAGE as usize;
+        let due = self.marked_at.map(|at| at + MARK_INTERVAL).filter(|due| may_defer && Instant::now() < *due);
+        self.marks_due.take_if(|_| due.is_none());
         if !self.add_marks(lineage, shown, cursor).await? {
+            return Ok(());
+        }
+        if due.is_some() {
+            self.marks_due = due;
             return Ok(());
         }
         if !self.login.unresolved && !self.login.unmarked.is_empty() {
@@ -226,26 +243,6 @@ impl Account {
         }
         if !self.login.unmarked.is_empty() {
             bail!("an earlier command of this login may or may not have been done; repeat that first");
-        }
-        Ok(())
-    }
-
-    /// Like [`Account::mark`], but within [`MARK_INTERVAL`] of the last marks, only saves the marks with the login, and
-    /// sets `marks_due`. No command of this login shows saved messages again.
-    pub(crate) async fn mark_soon(
-        &mut self,
-        lineage: Lineage,
-        shown: Vec<(u64, u64)>,
-        cursor: Option<Cursor>,
-    ) -> Result<()> {
-        // Each save rewrites all deferred marks, so their number is limited.
-        let is_few = self.login.unmarked.len() + shown.len() < PAGE as usize;
-        let due = self.marked_at.map(|at| at + MARK_INTERVAL).filter(|due| is_few && Instant::now() < *due);
-        if due.is_none() {
-            return self.mark(lineage, shown, cursor).await;
-        }
-        if self.add_marks(lineage, shown, cursor).await? {
-            self.marks_due = due;
         }
         Ok(())
     }
@@ -491,9 +488,9 @@ mod tests {
         assert!(!saved(&account).unresolved, "no server was reached: nothing was done");
 
         account.login.unresolved = true;
-        let error = account.mark(Lineage(7), vec![(2, 1)], None).await.unwrap_err();
+        let error = account.mark(Lineage(7), vec![(2, 1)], None, Urgency::Now).await.unwrap_err();
         assert!(error.to_string().contains("repeat that first"), "{error:#}");
-        account.mark(Lineage(8), vec![(2, 3)], None).await.unwrap();
+        account.mark(Lineage(8), vec![(2, 3)], None, Urgency::Now).await.unwrap();
         assert_eq!(saved(&account).unmarked, [(2, 1)].into(), "the other mark is from before a restore");
         account.execute(logout).await.unwrap_err();
         assert!(saved(&account).unresolved, "an earlier attempt may have reached one");

@@ -12,7 +12,7 @@ use replicator_proto::chat::v1::{self as chat, ChangeKind, chat_push::Event};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    account::{Account, MARK_INTERVAL},
+    account::{Account, MARK_INTERVAL, Urgency},
     args::Global,
     conversation::Conversation,
     failure::{last_attempt_message, needs_login, usage},
@@ -58,12 +58,6 @@ struct Listener {
     shown: u64,
     /// Whether the user was told that the last marks have failed.
     has_mark_failed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Urgency {
-    Now,
-    Soon,
 }
 
 impl Listener {
@@ -143,10 +137,7 @@ impl Listener {
         let marked = async {
             account.lock().await?;
             let first = account.session.next_sequence();
-            match urgency {
-                Urgency::Now => account.mark(self.lineage, shown, cursor).await?,
-                Urgency::Soon => account.mark_soon(self.lineage, shown, cursor).await?,
-            }
+            account.mark(self.lineage, shown, cursor, urgency).await?;
             anyhow::Ok(first..account.session.next_sequence())
         };
         match marked.await {

@@ -7,7 +7,7 @@ use replicator_proto::chat::v1::{self as chat, chat_query, chat_request};
 use serde_json::json;
 
 use crate::{
-    account::{self, Account, PAGE, Reply, unexpected},
+    account::{self, Account, PAGE, Reply, Urgency, unexpected},
     args::Global,
     feed,
     output::{self, print},
@@ -27,7 +27,7 @@ pub(super) async fn read(global: &Global, count: u32) -> Result<()> {
     // Like any other command, `read` may take the sequence number of an interrupted one.
     account.login.unresolved = false;
     let shown = messages.iter().map(|message| (message.conversation, message.id)).collect();
-    account.mark(account.session.lineage(), shown, None).await
+    account.mark(account.session.lineage(), shown, None, Urgency::Now).await
 }
 
 pub(super) async fn mark_read(global: &Global) -> Result<()> {

@@ -56,7 +56,7 @@ use self::{
     worker::{Job, JobResult, Worker},
 };
 use crate::{
-    account::{Account, PAGE},
+    account::{Account, PAGE, Urgency},
     args::Global,
     conversation::Conversation,
     failure::{not_logged_in, usage},
@@ -348,7 +348,8 @@ impl Talk {
         if !(self.marking || self.renewing || self.logged_out) && (is_due || !self.unmarked.is_empty()) {
             self.marking = true;
             let shown = std::mem::take(&mut self.unmarked);
-            self.queue_job(Job::Mark { shown, is_urgent: is_due || self.ending });
+            let urgency = if is_due || self.ending { Urgency::Now } else { Urgency::Soon };
+            self.queue_job(Job::Mark { shown, urgency });
         }
     }
 

@@ -15,7 +15,7 @@ use replicator_proto::chat::v1::{self as chat, chat_query::Action as Query, chat
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
-    account::{self, Account, Reply, unexpected},
+    account::{self, Account, Reply, Urgency, unexpected},
     args::Global,
     conversation::Conversation,
     device::Device,
@@ -59,8 +59,8 @@ pub(super) enum Job {
     /// Saves a message's attachment. `path` is the file or directory that the user gave. In the [`JobResult`], it is
     /// the path of the saved file.
     Save { message_id: u64, path: Option<PathBuf> },
-    /// Marks messages as read, with [`Account::mark`] if `is_urgent`, and otherwise with [`Account::mark_soon`].
-    Mark { shown: Vec<(u64, u64)>, is_urgent: bool },
+    /// Marks messages as read.
+    Mark { shown: Vec<(u64, u64)>, urgency: Urgency },
     /// Marks all messages as read.
     MarkAll,
     /// Fetches the oldest unread messages for `/read`: `limit` to be shown, and `marked` more, as that many may have
@@ -213,11 +213,8 @@ impl Worker {
             }
             Job::Query(Query::ListHistory(query)) => inbox::history(&self.account, query).await.map(Reply::Messages),
             Job::Query(query) => self.account.query(query).await,
-            Job::Mark { shown, is_urgent } => {
-                match is_urgent {
-                    true => self.account.mark(self.lineage, shown, None).await?,
-                    false => self.account.mark_soon(self.lineage, shown, None).await?,
-                }
+            Job::Mark { shown, urgency } => {
+                self.account.mark(self.lineage, shown, None, urgency).await?;
                 Ok(Reply::Done(chat::Done {}))
             }
             Job::MarkAll => {
@@ -256,7 +253,7 @@ impl Worker {
     /// Sends the marks that are saved with the login. If that fails, they stay there.
     async fn send_deferred_marks(&mut self) {
         if !self.account.login.unmarked.is_empty() {
-            let _ = self.account.mark(self.lineage, Vec::new(), None).await;
+            let _ = self.account.mark(self.lineage, Vec::new(), None, Urgency::Now).await;
         }
     }
 
