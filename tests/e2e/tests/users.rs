@@ -5,7 +5,7 @@ mod admission;
 use std::{net::Ipv4Addr, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use futures::future::try_join_all;
+use futures::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use replicator_proto::replicator::v1::{
     self as pb, admin_service_client::AdminServiceClient, replicator_service_client::ReplicatorServiceClient,
 };
@@ -284,6 +284,46 @@ fn the_public_calls_methods_and_nothing_else() {
         ensure!((30..=6 + 3 * (took.as_secs() as usize + 1)).contains(&served), "{served} calls in {took:?}");
         ensure!(!limited.is_empty(), "60 calls at once were answered, at 3 a second");
         ensure!(limited.iter().all(|answer| answer.status == 429 && answer.has_retry_after), "{}", limited[0].body);
+        Ok(())
+    });
+}
+
+#[test]
+fn each_method_that_names_a_session_limits_the_public() {
+    scenario(async |s| {
+        let mut cluster = s.prepare_with(1, 0, "public = true\npublic_calls_per_sec = 1\n").await?;
+        cluster.certify()?;
+        cluster.start_all().await?;
+        cluster.init(&module("tally"), &[]).await?;
+        let stranger = Arc::new(Tls::read(&cluster.dir().join("certificates/authority.pem"))?);
+        let channel = stranger.channel(format!("http://{}", cluster[0].client_address).parse()?).await?;
+        let client = || ReplicatorServiceClient::new(channel.clone());
+        let opened = client().open_session(pb::OpenSessionRequest::default()).await?.into_inner();
+
+        for (session_id, payer) in [(opened.session_id, "this session"), (vec![7; 16].into(), "127.0.0.1")] {
+            let call = async |method| {
+                let session_id = session_id.clone();
+                let result = match method {
+                    "Execute" => client().execute(pb::ExecuteRequest { session_id, ..<_>::default() }).await.err(),
+                    "Query" => client().query(pb::QueryRequest { session_id, ..<_>::default() }).await.err(),
+                    "Subscribe" => {
+                        client().subscribe(pb::SubscribeRequest { session_id, ..<_>::default() }).await.err()
+                    }
+                    "KeepAlive" => client().keep_alive(pb::KeepAliveRequest { session_id }).await.err(),
+                    _ => client().close_session(pb::CloseSessionRequest { session_id }).await.err(),
+                };
+                result.is_some_and(|refused| refused.message().starts_with(&format!("{payer} makes more than 1 calls")))
+            };
+            // The limit admits a burst of two calls, and lets ten more wait. It rejects the others at once.
+            for method in ["Query", "Execute", "Subscribe", "KeepAlive", "CloseSession"] {
+                let mut calls = FuturesUnordered::from_iter([method; 20].map(call));
+                let mut is_limited = false;
+                while !is_limited && let Some(is_refused) = calls.next().await {
+                    is_limited = is_refused;
+                }
+                ensure!(is_limited, "{method} isn't limited for {payer}");
+            }
+        }
         Ok(())
     });
 }
