@@ -89,7 +89,7 @@ impl Failure {
     }
 }
 
-/// The message of an error after which a change may or may not have been made.
+/// The message of an error after which a change may have been made, in whole or in part.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct LostResponse(pub(crate) String);

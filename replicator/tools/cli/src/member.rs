@@ -4,7 +4,7 @@ mod asking;
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use replicator_client::Client;
 use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
@@ -80,7 +80,7 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
             let (name, work) = (added.node_id.as_str(), describe_work(&added));
             // If the names are equal, the new node has already replaced the old one.
             if name != node {
-                remove(&node, &by.cluster).await.map_err(|error| error.context(format!("{name} was added")))?;
+                remove(&node, &by.cluster).await.context(LostResponse(format!("{name} was added")))?;
             }
             let json = json!({ "added_node_id": name, "removed_node_id": node });
             by.cluster.print(json, || format!("{name} {work} in place of {node}, whose node may be stopped"))
@@ -166,7 +166,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
                 Ok((None, _)) => {}
                 Ok((Some(why), NodeState::Halted | NodeState::Quarantined)) if known.voter || known.never_votes => {
                     let stage = if known.voter { "votes" } else { "is a member" };
-                    bail!("{name} {stage}, but can't serve clients: {why}");
+                    bail!(LostResponse(format!("{name} {stage}, but can't serve clients: {why}")));
                 }
                 Ok((Some(why), _)) => obstacle = why,
                 Err(error) => obstacle = error.to_string(),
@@ -179,14 +179,14 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         was_added = true;
         if began.elapsed() > *timeout {
-            let (secs, how) = (timeout.as_secs(), if known.is_some() { "caught up" } else { "become a member" });
+            let (secs, how) = (timeout.as_secs_f64(), if known.is_some() { "caught up" } else { "become a member" });
             // The node's faults come with advice, which its reason for not being ready lacks.
             let faults = newcomer(client, address).await.map(|new| new.faults).unwrap_or_default();
             let why = if obstacle.is_empty() { obstacle } else { format!(" ({obstacle})") };
             let faults: String = faults.iter().map(|fault| format!("\n{name}: {fault}")).collect();
-            bail!(
+            bail!(LostResponse(format!(
                 "{name} was added, but has not {how} within {secs} s{why}; `replicator status` shows its progress{faults}"
-            );
+            )));
         }
         if Instant::now() >= print_at && obstacle != printed {
             output::print_remark(cluster.format(), &format!("waiting: {obstacle}"));
