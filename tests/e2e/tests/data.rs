@@ -67,6 +67,60 @@ fn shop_is_imported_and_exported_live_from_a_backup_and_as_of_a_time() {
 }
 
 #[test]
+fn latest_requests_are_the_same_whether_or_not_they_follow_the_newest_image() {
+    scenario(async |s| {
+        let mut cluster = s.cluster(1, &module("shop")).await?;
+        for count in 1..=5 {
+            cluster.replicator(&["call", "fill", &count.to_string()]).await?.exits(0)?;
+            if count == 2 {
+                cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+            }
+        }
+        let expected = |limit: u64| json!([Vec::from_iter((1..=5).filter(|count| count + limit > 5)), limit < 5]);
+        let counts = |listed: Value| {
+            let requests = listed["requests"].as_array().into_iter().flatten();
+            json!([Vec::from_iter(requests.map(|request| &request["arguments"]["count"])), listed["left_out"] != 0])
+        };
+        for limit in 2..=6 {
+            let listed = counts(json(&cluster, &["log", "requests", "--limit", &limit.to_string()]).await?);
+            ensure!(listed == expected(limit), "{limit}: {listed}");
+        }
+        cluster[0].shut_down().await?;
+        let folder = cluster[0].data_dir.display().to_string();
+        for limit in [2, 3, 6] {
+            let args =
+                ["log", "requests", "--data-dir", &folder, "--to-end", "--limit", &limit.to_string(), "-o", "json"];
+            let listed = counts(run(&replicator(), args, &[]).await?.exits(0)?.json()?);
+            ensure!(listed == expected(limit), "{limit}: {listed}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn requests_of_the_chat_have_their_user_although_the_login_is_earlier() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &chat_of_schema(4)).await?;
+        let (endpoints, home) = (cluster.endpoints().join(","), s.dir().join("ann").display().to_string());
+        let environment =
+            [("CHAT_ENDPOINTS", &*endpoints), ("CHAT_STATE_DIR", &home), ("CHAT_PASSWORD", "a long password")];
+        let send = async |words: &str| run(&chat(), words.split(' '), &environment).await?.exits(0).map(drop);
+        send("register ann").await?;
+        send("login ann").await?;
+        cluster.replicator(&["snapshot", "take", "n1"]).await?.exits(0)?;
+        send("group new One").await?;
+        send("group new Two").await?;
+        let listed = json(&cluster, &["log", "requests", "--limit", "1"]).await?;
+        let last = &listed["requests"][0];
+        ensure!(last["account"] == "ann", "{listed}");
+        let time = jiff::Timestamp::from_microsecond(last["time_us"].as_i64().context("no time")?)?.to_string();
+        let since = json(&cluster, &["log", "requests", "--user", "ann", "--since", &time]).await?;
+        ensure!(since["requests"] == json!([last]), "{since}");
+        Ok(())
+    });
+}
+
+#[test]
 fn rollback_of_the_chat_names_the_lost_group_and_keeps_a_copy() {
     scenario(async |s| {
         let cluster = s.cluster(1, &chat_of_schema(1)).await?;

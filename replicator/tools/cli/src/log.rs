@@ -1,6 +1,7 @@
 //! `replicator log`: inspects a stopped node's data directory, and lists administrative changes and user requests.
 
 mod changes;
+mod latest_calls;
 pub(crate) mod requests;
 
 use std::path::Path;

@@ -39,6 +39,8 @@ pub struct LoggedCall {
     pub user: Option<User>,
     /// The module's own account to which the caller had logged in, such as `account:ann`.
     pub account: Option<String>,
+    /// True if the module names callers only at their logins, and the call's session is older than the replay.
+    pub is_caller_unknown: bool,
     pub kind: CallKind,
     /// The request. For a timer or a fetch, a description in the form of a service's request.
     pub request: Bytes,
@@ -87,7 +89,8 @@ impl LoggedCall {
 /// Filter for [`list_calls`]. The default matches all calls.
 #[derive(Debug, Clone, Default)]
 pub struct CallFilter {
-    /// The caller's full or short name: `ann` matches `account:ann` and `certificate:shop#ann`.
+    /// The caller's full or short name: `ann` matches `account:ann` and `certificate:shop#ann`. A call whose
+    /// [caller is unknown](LoggedCall::is_caller_unknown) matches each name.
     pub user: Option<String>,
     pub method: Option<String>,
     /// Selects only calls after this entry.
@@ -113,7 +116,7 @@ impl CallFilter {
         self.since_us.is_none_or(|since_us| call.time_us >= since_us)
             && self.until_us.is_none_or(|until_us| call.time_us <= until_us)
             && (!self.only_failed || call.has_failed())
-            && self.user.as_ref().is_none_or(is_user)
+            && (call.is_caller_unknown || self.user.as_ref().is_none_or(is_user))
             && self.method.as_ref().is_none_or(is_method)
     }
 }
@@ -183,8 +186,20 @@ pub fn list_calls<E: From<OfflineError>>(
         }
         let time_us = machine.time().map_or(entry.time_us, |time| time.now_us);
         let call = |kind, request, result| {
-            let (user, account, events, shown, fuel) = (None, None, Vec::new(), None, None);
-            LoggedCall { position, time_us, user, account, kind, request, result, events, shown, fuel }
+            let (user, account, is_caller_unknown, events, shown, fuel) = (None, None, false, Vec::new(), None, None);
+            LoggedCall {
+                position,
+                time_us,
+                user,
+                account,
+                is_caller_unknown,
+                kind,
+                request,
+                result,
+                events,
+                shown,
+                fuel,
+            }
         };
         let recorded = machine.take_calls();
         let (user, session, request) = match &entry.command {
@@ -193,6 +208,7 @@ pub fn list_calls<E: From<OfflineError>>(
             command => {
                 match (command, &applied.outcome, before.fetch) {
                     (_, Outcome::Activated { .. }, _) => (_, presenter.module) = (accounts.take(), None),
+                    (_, Outcome::SessionOpened { session, .. }, _) => drop(presenter.callers.insert(*session, None)),
                     (Command::CloseSession { session }, ..) => drop(presenter.callers.remove(session)),
                     (Command::AnswerFetch { answer, .. }, _, Some(request)) => {
                         let (request, result) = fetch_as_call(&request, answer);

@@ -63,7 +63,8 @@ fn show(presenter: &mut Presenter, bytes: Shown<'_>) -> Result<Option<Bytes>, Of
 pub(crate) struct CallPresenter {
     /// None until the active module is first needed.
     pub(crate) module: Option<Presenter>,
-    pub(crate) callers: HashMap<SessionId, String>,
+    /// Has each session whose opening or caller was seen. None for a session without a caller.
+    pub(crate) callers: HashMap<SessionId, Option<String>>,
 }
 
 impl CallPresenter {
@@ -88,9 +89,10 @@ impl CallPresenter {
         let events = events.collect::<Result<_, OfflineError>>()?;
         let parsed = answer.as_ref().and_then(|answer| serde_json::from_slice::<Value>(answer).ok());
         if let Some(caller) = parsed.as_ref().and_then(|answer| answer["caller"].as_str()) {
-            self.callers.insert(session, caller.to_owned());
+            self.callers.insert(session, Some(caller.to_owned()));
         }
-        call.account = call.account.take().or_else(|| self.callers.get(&session).cloned());
+        call.account = call.account.take().or_else(|| self.callers.get(&session).cloned()?);
+        call.is_caller_unknown = call.account.is_none() && !self.callers.contains_key(&session);
         call.shown = Some(ShownCall { request, answer, events });
         Ok(())
     }

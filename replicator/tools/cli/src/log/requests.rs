@@ -1,23 +1,19 @@
 //! `replicator log requests`: replays the log to list each request with its user, time and response.
 
-use std::{collections::VecDeque, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use replicator_machine::{RequestRefusal, RequestResult};
-use replicator_offline::{CallFilter, CallKind, LoggedCall, ServiceCall, client_response, list_calls, read_response};
-use replicator_types::LogIndex;
+use replicator_offline::{CallFilter, CallKind, LoggedCall, ServiceCall, client_response, read_response};
 use serde_json::{Value, json};
 
+use super::latest_calls::{Listing, LogSource, list_latest};
 use crate::{
     ClusterArgs, Failure,
     call::print::with_bytes,
-    module::online::{Reach, Replica},
+    module::online::Replica,
     output,
-    replay::{
-        self,
-        examples::preview,
-        source::{Source, on_machine_thread},
-    },
+    replay::{examples::preview, source::Source},
     snapshot::until::parse_time,
 };
 
@@ -70,43 +66,18 @@ pub struct RequestsArgs {
 
 pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
     let RequestsArgs { user, method, since, until, refused, limit, data_dir, to_end, node, cluster } = args;
-    let source = match &data_dir {
-        Some(path) => Source::open(path, cluster.output.output)?,
-        None => {
-            let replica = Replica::choose(&cluster, node.as_deref()).await?;
-            // Start 1 µs earlier, so that calls at exactly `since` are included.
-            let reach = since.map_or(Reach::Farthest, |since| Reach::Time(since.saturating_sub(1)));
-            Source::Log(Box::new(replica.download(reach).await?))
-        }
-    };
-    let history = source.history();
-    let last = replay::last_entry_to_apply(history, None, to_end)?;
     let filter = CallFilter { user, method, after: None, since_us: since, until_us: until, only_failed: refused };
-    let mut log_begins_us = None;
-    let (calls, left_out) = on_machine_thread(|| {
-        let bar = output::bar("replaying", last.0 + 1, output::ENTRIES);
-        let (mut calls, mut left_out) = (VecDeque::new(), 0_usize);
-        list_calls::<Failure>(
-            history,
-            last,
-            &filter,
-            &mut |at: LogIndex| bar.set_position(at.0),
-            &mut |machine, call| {
-                if call.is_none() && machine.applied().map(|at| at.index) == history.earliest_start() {
-                    log_begins_us = machine.time().map(|time| time.now_us).filter(|begin_us| since <= Some(*begin_us));
-                }
-                calls.extend(call.filter(|call| !call.request.is_empty()));
-                if calls.len() > limit {
-                    calls.pop_front();
-                    left_out += 1;
-                }
-                Ok(())
-            },
-        )?;
-        Ok((calls, left_out))
-    })?;
+    let source = match &data_dir {
+        Some(path) => LogSource::File(Source::open(path, cluster.output.output)?),
+        None => LogSource::Node(Box::new(Replica::choose(&cluster, node.as_deref()).await?)),
+    };
+    let Listing { calls, left_out, unknown_callers, log_begins_us } =
+        list_latest(&source, &filter, to_end, limit).await?;
     let requests: Vec<_> = calls.iter().map(call_json).collect();
-    cluster.print(json!({ "requests": requests, "left_out": left_out, "log_begins_us": log_begins_us }), || {
+    let json = json!({
+        "requests": requests, "left_out": left_out, "unknown_callers": unknown_callers, "log_begins_us": log_begins_us,
+    });
+    cluster.print(json, || {
         let mut table = output::table(&["entry", "time", "user", "request", "answer", "fuel"]);
         for call in &calls {
             table.add_row([
@@ -118,14 +89,17 @@ pub(super) async fn run(args: RequestsArgs) -> Result<(), Failure> {
                 call.fuel.map(|fuel| format!("{} ({:.1} %)", fuel.used, fuel.percent())).unwrap_or_default(),
             ]);
         }
-        let earlier = output::count(left_out, "earlier request");
-        let earlier =
-            (left_out > 0).then(|| ("left out", format!("{earlier}; --limit lists more, --until and --since others")));
+        let earlier = "earlier requests; --limit lists more, --until and --since others";
+        let earlier = (left_out > 0).then(|| ("left out", earlier.to_owned()));
         let begin = log_begins_us.map(|begin_us| {
             let begin = output::utc(begin_us);
             ("left out", format!("all requests before {begin}, because the log begins only then"))
         });
-        output::table_text(&mut table) + &output::remarks(earlier.into_iter().chain(begin))
+        let unknown = (unknown_callers > 0).then(|| {
+            let requests = output::count(unknown_callers, "request");
+            ("left out", format!("{requests} of unknown users, who have logged in before the log begins"))
+        });
+        output::table_text(&mut table) + &output::remarks([earlier, unknown, begin].into_iter().flatten())
     })
 }
 
@@ -290,6 +264,7 @@ mod tests {
             time_us: 0,
             user: None,
             account: None,
+            is_caller_unknown: false,
             kind: CallKind::Request,
             shown: None,
             fuel: None,

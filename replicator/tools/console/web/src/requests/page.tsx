@@ -2,7 +2,7 @@ import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 
 import { CommandText } from "../view/command";
-import { More, useLimit } from "../view/list-section";
+import { useLimit } from "../view/list-section";
 import { useOutput } from "../view/load";
 import { count, cut, when } from "../view/units";
 import { answerText, callerOf, type LoggedRequest, requestText } from "./request";
@@ -98,8 +98,12 @@ export function RequestsPage() {
             </tbody>
           </table>
         )}
-        <More omitted={value?.left_out ?? 0} showMore={showMore}>“To” finds them.</More>
-        {value?.log_begins_us && value.left_out === 0 && <p class="hint">The log begins at {when(value.log_begins_us / 1_000)}. Earlier requests aren't kept.</p>}
+        {value && value.left_out > 0 && (
+          <p class="hint">
+            Earlier requests aren't shown. {showMore ? <button type="button" class="link" onClick={showMore}>Show more</button> : "“To” finds them."}
+          </p>
+        )}
+        {value?.log_begins_us && <p class="hint">The log begins at {when(value.log_begins_us / 1_000)}. Earlier requests aren't kept.</p>}
       </section>
     </main>
   );
