@@ -96,7 +96,8 @@ fn list_from(
     let replayed = list_calls(history, last, &filter, &mut |at| bar.set_position(at.0), &mut |machine, call| {
         match call {
             None if machine.applied().map(|at| at.index) == start => {
-                listing.log_begins_us = machine.time().map(|time| time.now_us).filter(|now_us| since_us <= Some(*now_us));
+                listing.log_begins_us =
+                    machine.time().map(|time| time.now_us).filter(|now_us| since_us <= Some(*now_us));
             }
             None => {}
             Some(call) if call.request.is_empty() || Some(call.time_us) < since_us => {}
