@@ -200,7 +200,9 @@ impl StoredAnswers {
         // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
         let owned = [keyed.of_account.as_ref().map(|owner| &owner.key), Some(&keyed.of_login)];
         let stores = || owned.iter().flatten().filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
-        let kept = stores().find_map(|(store, key)| store.ring.find(key));
+        // After a logout, the account has only a mark, and the login has the response. So a matching record wins.
+        let records = stores().filter_map(|(store, key)| store.ring.find(key));
+        let kept = records.min_by_key(|kept| kept.request != keyed.request);
         let kind = KeyKind::of(key.as_bytes()) as usize;
         match kept.or_else(|| self.find_without_owner(key)) {
             Some(kept) if kept.request == keyed.request => Ok(Ok(kept.answer)),

@@ -78,8 +78,7 @@ impl RouteKey {
         let is_used =
             |login, user, scope| stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, now_us);
         let (owner, scope) = (self.owning_login(login, user), self.scope.as_deref());
-        let is_anonymous = owner.is_none() && scope.is_none();
-        if (!is_anonymous && is_used(owner, user, scope.unwrap_or(NO_SCOPE)))
+        if (!self.is_shared(login) && is_used(owner, user, scope.unwrap_or(NO_SCOPE)))
             || self.tokens.as_deref().is_some_and(|tokens| is_used(login, None, tokens))
         {
             return UsedBy::Caller;
@@ -92,6 +91,11 @@ impl RouteKey {
         if has_other_scope || is_used(None, None, NO_SCOPE) { UsedBy::Anybody } else { UsedBy::Nobody }
     }
 
+    /// Whether the key is in the namespace that all callers without a login and a scope share.
+    fn is_shared(&self, login: Option<&User>) -> bool {
+        login.is_none() && self.scope.is_none()
+    }
+
     /// Returns the login whose namespace has the key. A service's own token may look like a login secret, and its
     /// renewal must not give a scope new keys.
     fn owning_login<'a>(&self, login: Option<&'a User>, user: Option<&User>) -> Option<&'a User> {
@@ -100,8 +104,7 @@ impl RouteKey {
 
     /// Describes the key's namespace to the node.
     pub(super) fn owner(&self, user: Option<&User>) -> KeyOwner {
-        let (user, scope) = (user.map(User::to_string).unwrap_or_default(), self.scope.clone().unwrap_or_default());
-        KeyOwner { user, scope, ..KeyOwner::default() }
+        KeyOwner { user: user.map(User::to_string).unwrap_or_default(), scope: self.scope.clone().unwrap_or_default() }
     }
 
     /// Responds with the stored reply to `call`, and returns true, if there is one.
@@ -110,7 +113,7 @@ impl RouteKey {
     /// If the key can't be used for `call`.
     pub(super) fn replay(&self, cx: &mut Context<'_>, login: Option<&User>, call: &[u8]) -> Result<bool, String> {
         let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
-        let is_shared = owner.is_none() && self.scope.is_none();
+        let is_shared = self.is_shared(login);
         let explain = |error, is_shared| match error {
             KeyError::Reused(_) if is_shared => format!("{KEY_SPENT}, perhaps for another caller: {error}"),
             KeyError::Reused(_) => format!("{KEY_SPENT}: {error}"),

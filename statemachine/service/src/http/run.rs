@@ -78,7 +78,8 @@ pub struct Run {
     key: Option<RouteKey>,
     /// The name that the handler has given to the key's owner. Empty until then.
     scope: RefCell<String>,
-    /// The scope at the time of the first check of a password that a used key must prevent.
+    /// The value of `scope` when the handler first checks a password, not counting checks that only repeat those before
+    /// its request. If that owner has used the idempotency key already, [`Run::finish`] withholds the check's result.
     scope_at_check: OnceCell<String>,
     seed: String,
     draws: Cell<u32>,

@@ -99,6 +99,7 @@ fn key_of_an_account_holds_for_its_logins_and_for_nobody_else() {
         let Ok(Err(keyed)) = once.begin("log-out", sender(1, Some(&ann)), b"x", 7) else { panic!("the key is new") };
         once.end(Some(keyed.follow_login(|_| None)), b"7", 7, SEED);
         assert_eq!(answer_as(&mut once, sender(1, None), "log-out", b"x", 8).as_deref(), Ok("7"));
+        assert_eq!(answer_as(&mut once, sender(1, Some(&ann)), "log-out", b"x", 8).as_deref(), Ok("7"));
         assert!(answer_as(&mut once, sender(0, Some(&ann)), "log-out", b"x", 9).is_err());
     }
 }

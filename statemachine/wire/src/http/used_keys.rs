@@ -32,8 +32,6 @@ const COUNTED_US: i64 = 24 * 3_600 * 1_000_000;
 pub struct KeyOwner {
     /// The handler's `cx.user`. Empty for a caller whom the service hasn't admitted.
     pub user: String,
-    /// The visitor who owns the key, or empty.
-    pub login: String,
     /// A hash of the name that the handler has given to the owner, or empty.
     pub scope: String,
 }
