@@ -5,6 +5,8 @@
 
 /** How long the page's own node may take to answer, before the others are asked too. */
 const PATIENCE_MS = 3_000;
+/** How long the other nodes may take to send a response's head. A frozen node accepts the connection, and never responds. */
+const OTHERS_TIMEOUT_MS = 10_000;
 
 const others = nodes.filter((node) => node !== location.origin);
 /** Whether the page's own node hasn't answered, or can't serve. */
@@ -38,8 +40,7 @@ async function preloaded(event) {
 /** Opens a page. */
 async function open(event, path) {
   const own = preloaded(event);
-  const silence = new Promise((resolve) => setTimeout(resolve, PATIENCE_MS));
-  const response = await Promise.race([own, silence]).catch(() => undefined);
+  const response = await within(PATIENCE_MS, own).catch(() => undefined);
   isDead = response === undefined || isUnavailable(response);
   if (isDead) return Promise.any([own.then(served), elsewhere(path, "text/html")]).catch(() => own);
   // If something else has this address now, or the application has no page any more, this worker ends. It stays if the
@@ -79,8 +80,12 @@ async function elsewhere(path, accept = "*/*") {
     if (response.redirected) return Response.redirect(registration.scope + response.url.slice(node.length + 1));
     return new Response(response.body, response);
   };
-  return (current && (await ask(current).catch(() => undefined))) || Promise.any(others.map(ask));
+  const ofCurrent = current && (await within(PATIENCE_MS, ask(current)).catch(() => undefined));
+  return ofCurrent || within(OTHERS_TIMEOUT_MS, Promise.any(others.map(ask)));
 }
+
+/** Settles like `promise`, but rejects after `timeoutMs`. */
+const within = (timeoutMs, promise) => Promise.race([promise, new Promise((_, reject) => setTimeout(reject, timeoutMs))]);
 
 /** Whether a node has sent this page. */
 const isPage = (response) => /\bpage;/.test(response.headers.get("server-timing"));

@@ -1,25 +1,31 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { runInNewContext } from "node:vm";
 
 const source = readFileSync(new URL("../worker.js", import.meta.url), "utf8");
 
 /** Starts the service worker of the page at `https://n1/`. `answer` gets the URL and the options of each `fetch`. */
-function startWorker(answer) {
-  const [listeners, worker] = [{}, { hasEnded: false }];
+function startWorker(answer, nodes = ["https://n1", "https://n2"]) {
+  const [listeners, worker, timers] = [{}, { hasEnded: false }, []];
   runInNewContext(source, {
-    nodes: ["https://n1", "https://n2"],
+    nodes,
     location: new URL("https://n1/"),
     registration: { scope: "https://n1/", unregister: () => (worker.hasEnded = true) },
     addEventListener: (kind, listener) => (listeners[kind] = listener),
     fetch: async (request, options) => answer(request.url ?? request, options),
-    setTimeout: () => {},
+    setTimeout: (expire) => timers.push(expire),
     Response,
   });
   worker.open = (path, mode = "navigate") => {
     const request = { method: "GET", url: `https://n1/${path}`, headers: new Headers(), mode, signal: {} };
     return new Promise((resolve) => listeners.fetch({ request, respondWith: resolve }));
+  };
+  /** Lets all timeouts expire that are running once the worker has nothing else to do. */
+  worker.timeOut = async () => {
+    await setImmediate();
+    for (const expire of timers.splice(0)) expire();
   };
   return worker;
 }
@@ -49,4 +55,24 @@ test("files and pages of a node that is cut off come from another one", async ()
   );
   assert.equal((await worker.open("part.html", "cors")).status, 200);
   assert.equal((await worker.open("")).status, 200);
+});
+
+const never = new Promise(() => {});
+
+test("a node that is cut off shows its own page if the others are frozen", async () => {
+  const worker = startWorker((url) => (url.startsWith("https://n1") ? html(503) : never));
+  const opened = worker.open("");
+  await worker.timeOut();
+  assert.equal((await opened).status, 503);
+});
+
+test("a page comes from a third node if the one that served it last is frozen", async () => {
+  let frozen = "https://n3";
+  const answer = (url) => (url.startsWith(frozen) ? never : html(url.startsWith("https://n1") ? 503 : 200, { "server-timing": "page;" }));
+  const worker = startWorker(answer, ["https://n1", "https://n2", "https://n3"]);
+  assert.equal((await worker.open("")).status, 200);
+  frozen = "https://n2";
+  const opened = worker.open("");
+  await worker.timeOut();
+  assert.equal((await opened).status, 200);
 });
