@@ -11,7 +11,7 @@ use replicator_proto::replicator::v1::{self as pb, NodeState, StatusResponse};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use self::asking::{AttemptError, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
+use self::asking::{AttemptError, Attempts, CHANGE_TIMEOUT, ChangeSubmitter, POLL, participants, request};
 use super::{
     ClusterArgs, Failure, NodeNameArgs,
     failure::LostResponse,
@@ -150,9 +150,9 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
     let (name, cluster_id) = (new.node_id.clone(), new.cluster_id.clone());
     let member = new_member(new, address);
     let (mut obstacle, mut printed, mut print_at) = (String::new(), String::new(), began + PROGRESS_PERIOD);
-    let mut was_added = false;
+    let mut attempts = Attempts::default();
     loop {
-        let explain = move |error: anyhow::Error| explain_after_addition(error, was_added);
+        let explain = |error: anyhow::Error| attempts.explain(error);
         let nodes = find_nodes(client, None).await.map_err(|error| explain(error.into()))?;
         let (_, status) = participants(&nodes).map_err(explain)?[0];
         if !cluster_id.is_empty() && cluster_id != status.cluster_id {
@@ -177,7 +177,7 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
                 async |mut admin: Admin, _: &[&StatusResponse]| Ok(admin.add_node(request(addition.clone())).await?);
             submitter.ask(None, add).await.map_err(explain)?;
         }
-        was_added = true;
+        attempts.record_start(); // The join goes on by itself, even if this command fails.
         if began.elapsed() > *timeout {
             let (secs, how) = (timeout.as_secs_f64(), if known.is_some() { "caught up" } else { "become a member" });
             // The node's faults come with advice, which its reason for not being ready lacks.
@@ -194,12 +194,6 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         tokio::time::sleep(POLL).await;
     }
-}
-
-/// Marks an `error` of `member add` as an unknown outcome if the node `was_added`, because its join goes on by itself.
-fn explain_after_addition(error: anyhow::Error, was_added: bool) -> anyhow::Error {
-    let unknown = LostResponse("the node was added, and may or may not have caught up".into());
-    if was_added { error.context(unknown) } else { error }
 }
 
 async fn promote(NodeNameArgs { node, cluster }: NodeNameArgs) -> Result<(), Failure> {
@@ -293,7 +287,7 @@ fn preferred_primary_warning(members: &[pb::Member], primary: &str) -> Option<St
 mod tests {
     use replicator_proto::{REFUSED_KEY, WAITING_KEY};
 
-    use super::{asking::Attempts, *};
+    use super::*;
     use crate::failure::error_json;
 
     #[test]
@@ -322,8 +316,13 @@ mod tests {
 
     #[test]
     fn failure_after_an_addition_has_an_unknown_outcome() {
-        let explain = |was_added| error_json(&explain_after_addition(anyhow::anyhow!("no active member"), was_added));
-        assert_eq!([false, true].map(|was_added| explain(was_added)["outcome_unknown"] == true), [false, true]);
+        let is_unknown = |attempts: &Attempts| {
+            error_json(&attempts.explain(anyhow::anyhow!("no active member")))["outcome_unknown"] == true
+        };
+        let mut attempts = Attempts::default();
+        assert!(!is_unknown(&attempts));
+        attempts.record_start();
+        assert!(is_unknown(&attempts));
     }
 
     #[test]

@@ -146,6 +146,11 @@ impl Attempts {
         self.may_have_begun |= is_ambiguous || is_outcome_unknown(status);
     }
 
+    /// Records that the cluster has accepted the change, and is carrying it out.
+    pub(super) fn record_start(&mut self) {
+        self.may_have_begun = true;
+    }
+
     /// Marks the command's final `error` as an unknown outcome if any attempt may have taken effect. Even a rejection
     /// doesn't rule out an earlier attempt, because a node without a majority rejects all changes.
     pub(super) fn explain(&self, error: anyhow::Error) -> anyhow::Error {
