@@ -77,8 +77,9 @@ async fn invite(node: &Node, member: &Member, until: Instant) -> Result<ChangeRe
     }
 }
 
-/// Converts the `answer` to an invitation. `outage` returns why the cluster rejects writes, if it does.
-/// `may_have_begun` carries over between the attempts of one join.
+/// Converts a new node's report of its attempt to join into the result of `AddNode`. `outage` returns why the cluster
+/// rejects writes, if it does. Sets `may_have_begun` if the leader may have appended the addition; the caller passes the
+/// same flag for each attempt of one join, so that a later rejection isn't reported as certain.
 fn interpret_join(
     JoinAnswer { accepted, detail, cluster, .. }: JoinAnswer,
     outage: impl FnOnce() -> Option<String>,

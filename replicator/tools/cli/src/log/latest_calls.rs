@@ -28,7 +28,8 @@ pub(super) struct Listing {
     pub(super) left_out: usize,
     /// The number of calls that may or may not be from the filter's user.
     pub(super) unknown_callers: usize,
-    /// The time at which the replay has started, if calls before it would have been listed too.
+    /// The log time of the image at which the replay has begun, if the listing may lack calls from before that image.
+    /// None if the replay covers the filter's whole time range, or if the limit has cut the listing.
     pub(super) log_begins_us: Option<i64>,
 }
 
