@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use replicator_client::Consistency;
 use replicator_tests::{module, scenario};
 
-/// A query that grows the memory costs its instance, so the SDK keeps free space in the heap.
+/// The node must discard a wasm instance whose memory a query has grown. So the SDK keeps 1 MiB of the heap free.
 #[test]
 fn growing_service_always_has_free_memory_for_queries() {
     scenario(async |s| {
