@@ -123,7 +123,9 @@ impl HttpApi {
         let mut caller = self.caller(caller, parts);
         caller.admitted.user = Some(user);
         let response = self.exchange(&mut exchange, &caller, parts).await;
-        response.map_err(|error| exchange.after_execution(error.message()).map_or(error, HttpError::from))
+        response.map_err(|error| {
+            exchange.explain_failure(error.status.as_u16(), error.message()).map_or(error, HttpError::from)
+        })
     }
 
     fn request_head(

@@ -1,9 +1,12 @@
 //! Decides who owns the `Idempotency-Key` of a request to a route.
 //!
 //! A key belongs to `cx.user`, and to the *scope*: a name that the handler gives to a caller whom only the service knows.
-//! A request with neither may come from anybody: from a guest who logs in before the retry, or from a member whose login
-//! has expired. So does a request whose handler ends before it names the scope. Such requests share their keys with all
-//! owners. To find those conflicts, each key is also *marked* in a common namespace. A mark only causes rejections.
+//! Two requests have separate keys only if both have a user and those differ, or both have a scope and those differ. A
+//! missing user or scope may stand for any: a guest may log in before the retry, a login may expire, and a handler may
+//! end before it names the scope.
+//!
+//! To find such conflicts, a key is also *marked* as used in namespaces with the wildcards [`ANY_USER`] and
+//! [`ANY_SCOPE`]. A mark has no response, and only causes rejections.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +26,10 @@ use crate::{
 
 /// The stored scope of a key for which the handler has named none: the result of [`hash_tokens`] for no tokens.
 const NO_SCOPE: &str = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU";
-/// The scope of the mark for a key that some owner has used.
-const OWNED: &str = "-";
+/// The scope of the mark for a key that was used with some scope.
+const ANY_SCOPE: &str = "-";
+/// The user of the mark for a key that some user has used.
+const ANY_USER: &str = "any:";
 
 /// An idempotency key with its owners, as the log has it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -33,10 +38,6 @@ pub(super) struct RouteKey {
     /// A hash of the scope that the handler has named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     scope: Option<String>,
-    /// A hash of the caller's bearer token and tokens from `new_token`, if there are any. A module of 0.8 has stored
-    /// the key under it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    tokens: Option<String>,
 }
 
 /// Who has used a key for an earlier request.
@@ -49,9 +50,20 @@ pub(super) enum UsedBy {
 }
 
 impl RouteKey {
-    /// Returns the key in `headers`, without a scope. `login` is the user whom the node has authenticated.
-    pub(super) fn find(headers: &Headers, login: Option<&User>) -> Option<Self> {
-        let key = wire::find_header(headers, "idempotency-key")?.to_owned();
+    /// Returns the key in `headers`, without a scope.
+    pub(super) fn find(headers: &Headers) -> Option<Self> {
+        Some(Self { key: wire::find_header(headers, "idempotency-key")?.to_owned(), scope: None })
+    }
+
+    /// Whether a module of 0.8 has stored the key for the bearer token and the tokens from `new_token` in `headers`.
+    /// `login` is the user whom the node has authenticated. The log must not get the tokens' hash, as they may be weak.
+    pub(super) fn is_stored_for_tokens(
+        &self,
+        stored: &StoredAnswers,
+        headers: &Headers,
+        login: Option<&User>,
+        now_us: i64,
+    ) -> bool {
         // A token that the node has verified stands for `login`.
         let bearer = wire::find_header(headers, "authorization").and_then(wire::bearer_token);
         let bearer = bearer.filter(|_| login.is_none_or(|login| login.source() == Source::Login));
@@ -59,7 +71,8 @@ impl RouteKey {
             value.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| value.get(at..at + TOKEN_BYTES))
         });
         let tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
-        Some(Self { key, scope: None, tokens: (!tokens.is_empty()).then(|| hash_tokens(tokens)) })
+        !tokens.is_empty()
+            && stored.is_used(&self.key, Sender { login, user: None, scope: Some(&hash_tokens(tokens)) }, now_us)
     }
 
     /// Returns this key for the owner whom the handler has named `scope`. An empty name is no scope.
@@ -77,18 +90,18 @@ impl RouteKey {
     ) -> UsedBy {
         let is_used =
             |login, user, scope| stored.is_used(&self.key, Sender { login, user, scope: Some(scope) }, now_us);
-        let (owner, scope) = (self.owning_login(login, user), self.scope.as_deref());
-        if (!self.is_shared(login) && is_used(owner, user, scope.unwrap_or(NO_SCOPE)))
-            || self.tokens.as_deref().is_some_and(|tokens| is_used(login, None, tokens))
-        {
+        if !self.is_shared(login) && is_used(self.owning_login(login, user), user, self.stored_scope()) {
             return UsedBy::Caller;
         }
-        // With a user, only that user's scopes are in question.
-        let has_other_scope = match scope {
-            None => is_used(user, None, OWNED),
-            Some(_) => user.is_some() && is_used(owner, user, NO_SCOPE),
-        };
-        if has_other_scope || is_used(None, None, NO_SCOPE) { UsedBy::Anybody } else { UsedBy::Nobody }
+        let any_user = User::from(ANY_USER);
+        let users = [(None, None), if user.is_some() { (login, user) } else { (Some(&any_user), None) }];
+        let scopes = [NO_SCOPE, self.scope.as_deref().unwrap_or(ANY_SCOPE)];
+        let conflicts = users.iter().any(|&(login, user)| scopes.iter().any(|&scope| is_used(login, user, scope)));
+        if conflicts { UsedBy::Anybody } else { UsedBy::Nobody }
+    }
+
+    fn stored_scope(&self) -> &str {
+        self.scope.as_deref().unwrap_or(NO_SCOPE)
     }
 
     /// Whether the key is in the namespace that all callers without a login and a scope share.
@@ -112,7 +125,7 @@ impl RouteKey {
     /// # Errors
     /// If the key can't be used for `call`.
     pub(super) fn replay(&self, cx: &mut Context<'_>, login: Option<&User>, call: &[u8]) -> Result<bool, String> {
-        let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.scope.as_deref().unwrap_or(NO_SCOPE));
+        let (owner, scope) = (self.owning_login(login, cx.user.as_ref()), self.stored_scope());
         let is_shared = self.is_shared(login);
         let explain = |error, is_shared| match error {
             KeyError::Reused(_) if is_shared => format!("{KEY_SPENT}, perhaps for another caller: {error}"),
@@ -128,20 +141,24 @@ impl RouteKey {
             UsedBy::Nobody => {}
             used_by => return Err(explain(KeyError::Reused(self.key.clone()), used_by == UsedBy::Anybody)),
         }
-        if cx.user.is_some() || self.scope.is_some() {
-            keyed.add_marker(&self.key, None, OWNED);
-        } else if login.is_some() {
-            keyed.add_marker(&self.key, None, NO_SCOPE); // A visitor's key counts as an anonymous one.
+        let (user, any_user) = (cx.user.as_ref(), User::from(ANY_USER));
+        if self.scope.is_some() {
+            keyed.add_marker(&self.key, user, ANY_SCOPE);
         }
-        if cx.user.is_some() && self.scope.is_some() {
-            keyed.add_marker(&self.key, cx.user.as_ref(), OWNED);
+        if user.is_some() {
+            keyed.add_marker(&self.key, Some(&any_user), scope);
+            if self.scope.is_some() {
+                keyed.add_marker(&self.key, Some(&any_user), ANY_SCOPE);
+            }
+        } else if owner.is_some() {
+            keyed.add_marker(&self.key, None, NO_SCOPE); // A visitor's key counts as an anonymous one.
         }
         cx.keyed = Some(keyed);
         Ok(false)
     }
 }
 
-/// Hashes a caller's tokens. A module of 0.8 has stored its keys under this hash, so they hold across an upgrade.
+/// Hashes a caller's tokens as a module of 0.8 has done for the scope of its stored keys.
 fn hash_tokens(tokens: BTreeSet<&str>) -> String {
     let hashes = BTreeSet::from_iter(tokens.into_iter().map(|token| format!("stand-in_{}", hash_token(token))));
     BASE64_URL_SAFE_NO_PAD.encode(sha256(String::from_iter(hashes).as_bytes()))

@@ -127,7 +127,7 @@ pub(crate) fn answer<S: Service>(
         None => (Journal { user: cx.user.clone(), time_us: entry.time_us, ..Journal::default() }, None),
     };
     let reading_verb = ["GET", "HEAD"].into_iter().find(|verb| *verb == head.verb);
-    let key = reading_verb.is_none().then(|| RouteKey::find(&head.headers, login.as_ref())).flatten();
+    let key = reading_verb.is_none().then(|| RouteKey::find(&head.headers)).flatten();
     let run = Rc::new(Run {
         entry,
         user: journal.user.clone(),
@@ -147,6 +147,11 @@ pub(crate) fn answer<S: Service>(
         has_called: Cell::new(false),
         pause: RefCell::new(None),
     });
+    let is_stored = |key: &RouteKey| key.is_stored_for_tokens(stored, &head.headers, run.login.as_ref(), entry.time_us);
+    if run.reply.is_none() && run.key.as_ref().is_some_and(is_stored) {
+        let why = format!("{}, by an earlier version of the module", wire::KEY_SPENT);
+        return Ok(run.encode_response(&Response::json(&One("invalid", &why)).with_status(422)));
+    }
     (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
     HAS_READ.set(false);
     let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));

@@ -50,7 +50,7 @@ impl<S: Service> Harness<S> {
         loop {
             let query = exchange.next_run(self.machine.time_us());
             let step = exchange.receive(&self.send(Some(user), &query, true));
-            match step.map_err(|rejection| exchange.after_execution(&rejection.why).unwrap_or(rejection))? {
+            match step.map_err(|it| exchange.explain_failure(it.status, &it.why).unwrap_or(it))? {
                 Step::Respond(head, body) => return Ok(Response::of(head, body)),
                 Step::Execute(request) => exchange.add_reply(&self.send(Some(user), &request, false))?,
                 Step::Hash(asked) => {

@@ -246,7 +246,9 @@ fn retry_that_has_gained_or_lost_its_owner_is_neither_executed_nor_told_that_its
     let guests = [(None, ""), (Some(&visitor), "")];
     let owners = [(None, "ann"), (Some(&other_visitor), "ann"), (Some(&member), ""), (Some(&member), "ann")];
     let pairs = guests.into_iter().flat_map(|guest| owners.map(|owner| [guest, owner]));
-    for tries in pairs.chain([[owners[2], owners[3]], guests]).flat_map(|[one, other]| [[one, other], [other, one]]) {
+    let half_known = [0, 1].into_iter().flat_map(|guest| [2, 3].map(|member| [owners[guest], owners[member]]));
+    let pairs = pairs.chain(half_known).chain([[owners[2], owners[3]], guests]);
+    for tries in pairs.flat_map(|[one, other]| [[one, other], [other, one]]) {
         for (path, expected) in [("/", [418, 422]), ("/named-last", [200, 409]), ("/last", [200, 409])] {
             let mut door = Harness::<Door>::new();
             let statuses = tries.map(|(login, scope)| {
@@ -254,6 +256,24 @@ fn retry_that_has_gained_or_lost_its_owner_is_neither_executed_nor_told_that_its
                 text(&door.fetch(login, &request.with_header("authorization", &format!("Bearer {scope}1")))).0
             });
             assert_eq!(statuses, expected, "{path} {tries:?}");
+        }
+    }
+}
+
+#[test]
+fn callers_whose_users_or_scopes_differ_have_separate_keys() {
+    let [ann, bob] = ["certificate:ann", "certificate:bob"].map(User::from);
+    let (ann, bob) = (Some(&ann), Some(&bob));
+    for tries in
+        [[(None, "a"), (ann, "b")], [(ann, "a"), (ann, "b")], [(ann, "a"), (bob, "a")], [(ann, "a"), (bob, "")]]
+    {
+        for tries in [tries, [tries[1], tries[0]]] {
+            let mut door = Harness::<Door>::new();
+            for (login, scope) in [tries, tries].concat() {
+                let request = post("/", "").with_header("idempotency-key", "1").with_header("key", scope);
+                assert_eq!(door.fetch(login, &request).status, Some(418), "{tries:?}");
+            }
+            assert_eq!(door.state().knocks, 2, "{tries:?}");
         }
     }
 }

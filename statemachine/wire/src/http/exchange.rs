@@ -235,11 +235,20 @@ impl Exchange {
         }
     }
 
-    /// Adapts the host's response to an error `why` in a run, so that the client learns whether data has changed. None
-    /// if nothing has.
-    pub fn after_execution(&self, why: &str) -> Option<Rejection> {
-        let why = format!("the request was executed, but has no response: {why}");
-        (self.progress == Progress::Executed).then_some(Rejection { status: 500, why })
+    /// Adapts the host's error response, which has `status` and the text `why`, so that the client learns whether data
+    /// may have changed. None if the response needs no addition.
+    pub fn explain_failure(&self, status: u16, why: &str) -> Option<Rejection> {
+        let why = match self.progress {
+            Progress::Executed => format!("the request was executed, but has no response: {why}"),
+            // A handler that faults can't report a used key, and the fault may be an effect of the first attempt.
+            _ if status == 500 && self.keyed.is_some() => {
+                format!(
+                    "an earlier attempt with this idempotency key may have been executed; this one has failed: {why}"
+                )
+            }
+            _ => return None,
+        };
+        Some(Rejection { status: 500, why })
     }
 }
 

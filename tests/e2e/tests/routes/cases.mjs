@@ -2,7 +2,7 @@
 // secrets that it has sent, one a line.
 
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
+import { hash, randomBytes } from "node:crypto";
 import { setTimeout } from "node:timers/promises";
 
 import { sign } from "hono/jwt";
@@ -59,6 +59,8 @@ async function expectRejection(status, line, options, cause) {
 async function logIn(json, headers) {
   const response = await expect(200, "POST /login", { json, headers });
   const { token, jwt } = JSON.parse(response.text);
+  // Release 0.8 has stored idempotency keys under this hash, by which a weak token could be guessed.
+  secrets.push(hash("sha256", `stand-in_${hash("sha256", `token:${token}`, "base64url")}`, "base64url"));
   secrets.push(token, ...(jwt ? [jwt.split(".")[2]] : []));
   return { token, jwt, cookie: response.headers["set-cookie"][0].split(";")[0] };
 }

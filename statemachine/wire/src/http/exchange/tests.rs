@@ -43,11 +43,18 @@ fn only_the_run_after_the_request_gets_the_journal() {
     assert_eq!(next(&mut exchange, 1), (1, "body".to_owned()));
     call(&mut exchange, r#"{"stale":"x"}"#).unwrap();
     assert_eq!(next(&mut exchange, 2), (2, "body".to_owned()));
-    assert_eq!(exchange.after_execution("a bug"), None);
+    assert_eq!(exchange.explain_failure(500, "a bug"), None);
     call(&mut exchange, r#"{"ok":7}"#).unwrap();
     assert_eq!(next(&mut exchange, 3), (3, r#"journal{"ok":7}body"#.to_owned()));
-    assert!(exchange.after_execution("a bug").unwrap().why.starts_with("the request was executed"));
+    assert!(exchange.explain_failure(500, "a bug").unwrap().why.starts_with("the request was executed"));
     assert_eq!(call(&mut exchange, r#"{"ok":8}"#).unwrap_err().status, 500, "a second request");
+}
+
+#[test]
+fn fault_under_a_key_does_not_rule_out_an_earlier_attempt() {
+    let keyed = exchange("POST", &[("idempotency-key", "1")]).unwrap();
+    assert!(keyed.explain_failure(500, "a bug").is_some_and(|it| it.why.contains("may have been executed")));
+    assert_eq!(keyed.explain_failure(422, "another request"), None);
 }
 
 #[test]
