@@ -149,7 +149,7 @@ struct AccountKey {
 
 impl Keyed {
     /// Gives the key to the login if the call has taken the login out of its account, as a logout does. A retry then
-    /// comes without that account, and must still find the response. `user_of` resolves a login after the call.
+    /// comes without that account, and must still find the key. `user_of` resolves a login after the call.
     pub(crate) fn follow_login(mut self, user_of: impl FnOnce(User) -> Option<User>) -> Self {
         let left = self.of_account.take_if(|owner| user_of(owner.login.clone()).as_ref() != Some(&owner.account));
         self.markers.extend(left.map(|owner| owner.key)); // The retry may also come from a new login of the account.

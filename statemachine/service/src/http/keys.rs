@@ -94,9 +94,11 @@ impl RouteKey {
             return UsedBy::Caller;
         }
         let any_user = User::from(ANY_USER);
-        let users = [(None, None), if user.is_some() { (login, user) } else { (Some(&any_user), None) }];
+        let of_login = login.map(|login| (Some(login), user));
+        let of_any_user = user.is_none().then_some((Some(&any_user), None));
+        let mut senders = [Some((None, None)), of_login, of_any_user].into_iter().flatten();
         let scopes = [NO_SCOPE, self.scope.as_deref().unwrap_or(ANY_SCOPE)];
-        let conflicts = users.iter().any(|&(login, user)| scopes.iter().any(|&scope| is_used(login, user, scope)));
+        let conflicts = senders.any(|(login, user)| scopes.iter().any(|&scope| is_used(login, user, scope)));
         if conflicts { UsedBy::Anybody } else { UsedBy::Nobody }
     }
 
