@@ -118,6 +118,27 @@ fn every_node_serves_the_web_page_with_correct_headers() {
 
 #[test]
 #[ignore = "needs browsers and proxies: make test-all"]
+fn notice_of_an_outage_gives_way_to_the_page_and_keeps_its_fragment() {
+    scenario(async |s| {
+        let mut browser = Browser::start(s).await?;
+        let mut cluster = s.prepare(1).await?;
+        cluster.start_all().await?;
+        let mut tabs = Vec::new();
+        for fragment in ["", "#/c/2"] {
+            let tab = browser.open(&format!("http://{}/{fragment}", cluster[0].client_address)).await?;
+            browser.shows(&tab, "document.title", json!("Please wait a moment")).await?;
+            tabs.push((tab, fragment));
+        }
+        cluster.init(&with_page(s, "first").await?, &[]).await?;
+        for (tab, fragment) in &tabs {
+            browser.shows(tab, "document.title + location.hash", json!(format!("first{fragment}"))).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs browsers and proxies: make test-all"]
 fn open_page_survives_failures_and_learns_of_a_new_version() {
     scenario(async |s| {
         let mut browser = Browser::start(s).await?;

@@ -25,10 +25,16 @@ const STYLE: &str = "html{color-scheme:light dark;font:1.1rem/1.5 system-ui,sans
     body{max-width:34rem;margin:15vh auto;padding:0 1.2rem;overflow-wrap:anywhere}\
     h1{font-size:1.5rem;line-height:1.25}a{display:inline-block;margin:.5rem 1.5rem .5rem 0}";
 
-/// The error page's Content-Security-Policy, which allows only its inline style.
+/// Reloads a page whose URL has a fragment. For such a URL, the header `Refresh` only scrolls to the fragment.
+const RELOAD_SCRIPT: &str = "if(location.hash)setTimeout(()=>location.reload(),5e3)";
+
+/// The error page's Content-Security-Policy, which allows only its inline style and script.
 static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
-    let hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
-    let policy = format!("default-src 'none'; style-src 'sha256-{hash}'; base-uri 'none'; frame-ancestors 'none'");
+    let [style, script] = [STYLE, RELOAD_SCRIPT].map(|text| BASE64_STANDARD.encode(Sha256::digest(text)));
+    let policy = format!(
+        "default-src 'none'; style-src 'sha256-{style}'; script-src 'sha256-{script}'; base-uri 'none'; \
+         frame-ancestors 'none'"
+    );
     HeaderValue::from_str(&policy).expect("base64 can be in a header")
 });
 
@@ -53,13 +59,19 @@ pub(super) fn prefers_html(headers: &HeaderMap) -> bool {
 
 impl Notice<'_> {
     pub(super) fn answer(&self, status: StatusCode) -> HttpResponse {
+        self.render(status, false)
+    }
+
+    /// Returns the page. If it `reloads`, the browser requests its URL again after five seconds.
+    fn render(&self, status: StatusCode, reloads: bool) -> HttpResponse {
         let links: String =
             self.links.iter().map(|(text, to)| format!("<a href=\"{}\">{}</a>", escape(*to), escape(*text))).collect();
         let (title, text) = (escape(self.title), escape(sentence(self.text)));
+        let script = if reloads { format!("<script>{RELOAD_SCRIPT}</script>") } else { String::new() };
         let page = format!(
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
              <meta name=\"viewport\" content=\"width=device-width\"><title>{title}</title><style>{STYLE}</style>\
-             <h1>{title}</h1><p>{text}</p><p>{links}</p></html>\n"
+             <h1>{title}</h1><p>{text}</p><p>{links}</p>{script}</html>\n"
         );
         let mut answer = Response::new(Body::new(Full::<Bytes>::from(page)));
         *answer.status_mut() = status;
@@ -69,6 +81,9 @@ impl Notice<'_> {
         headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(VARY, HeaderValue::from_static("accept, sec-fetch-mode"));
         headers.insert(CONTENT_SECURITY_POLICY, POLICY.clone());
+        if reloads {
+            headers.insert(REFRESH, HeaderValue::from_static("5"));
+        }
         answer
     }
 }
@@ -103,10 +118,7 @@ pub async fn explain(answer: HttpResponse) -> HttpResponse {
     };
     let again = [("Try again", "")];
     let links = if may_work_later { &again[..] } else { &[] };
-    let mut page = Notice { title, text: &reason, links }.answer(status);
-    if status == StatusCode::SERVICE_UNAVAILABLE {
-        page.headers_mut().insert(REFRESH, HeaderValue::from_static("5"));
-    }
+    let mut page = Notice { title, text: &reason, links }.render(status, status == StatusCode::SERVICE_UNAVAILABLE);
     // Keep the original response's other headers, such as `Allow` and the CORS headers.
     let mut headers = parts.headers;
     headers.remove(CONTENT_LENGTH);
