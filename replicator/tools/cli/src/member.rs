@@ -76,7 +76,10 @@ pub(super) async fn run(command: MemberCommand) -> Result<(), Failure> {
             let (client, nodes) = by.cluster.find_nodes(None).await?;
             let members = &participants(&nodes)?[0].1.members;
             check_exchange(members, &node, &newcomer(&client, &by.address).await?)?;
-            let added = add(&by).await?;
+            let added = add(&by).await.map_err(|error| match error.is::<LostResponse>() {
+                true => error.context(format!("this command hasn't removed {node}")),
+                false => error,
+            })?;
             let (name, work) = (added.node_id.as_str(), describe_work(&added));
             // If the names are equal, the new node has already replaced the old one.
             if name != node {
@@ -179,13 +182,13 @@ async fn add(NewNode { address, timeout, cluster }: &NewNode) -> anyhow::Result<
         }
         attempts.record_start(); // The join goes on by itself, even if this command fails.
         if began.elapsed() > *timeout {
-            let (secs, how) = (timeout.as_secs_f64(), if known.is_some() { "caught up" } else { "become a member" });
+            let secs = timeout.as_secs_f64();
             // The node's faults come with advice, which its reason for not being ready lacks.
             let faults = newcomer(client, address).await.map(|new| new.faults).unwrap_or_default();
             let why = if obstacle.is_empty() { obstacle } else { format!(" ({obstacle})") };
             let faults: String = faults.iter().map(|fault| format!("\n{name}: {fault}")).collect();
             bail!(LostResponse(format!(
-                "{name} was added, but has not {how} within {secs} s{why}; `replicator status` shows its progress{faults}"
+                "{name} was added, but has not caught up within {secs} s{why}; `replicator status` shows its progress{faults}"
             )));
         }
         if Instant::now() >= print_at && obstacle != printed {
