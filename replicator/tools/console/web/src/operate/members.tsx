@@ -10,6 +10,8 @@ export function Members() {
   const [chosen, choose] = useState("");
   const nodes = cluster.value?.nodes ?? [];
   const members = nodes.filter(({ member }) => member);
+  // The list scrolls, so the heading tells of the nodes that need attention.
+  const unreachable = nodes.filter(({ status }) => !status).length;
   const old = members.find(({ name }) => name === chosen)?.name ?? "";
   const add = () =>
     old
@@ -17,7 +19,7 @@ export function Members() {
       : propose({ title: "Add a node", command: ["member", "add", address], text: "The node copies the state from the others. It then votes, unless it is configured not to." });
   return (
     <section aria-label="Members" class="panel">
-      <h2>Members {nodes.length > 1 && <small class="hint">{nodes.length} nodes</small>}</h2>
+      <h2>Members {nodes.length > 1 && <small class="hint">{nodes.length} nodes{unreachable > 0 && `, ${unreachable} unreachable`}</small>}</h2>
       <div class="loaded">
         {trouble.value && <p class="error" role="alert">{trouble.value}</p>}
         <ul class="list">
