@@ -252,6 +252,26 @@ for (const isHidden of [false, true]) {
   });
 }
 
+test("messages of a closed tab and of this tab are sent in the order in which they were written", async (t) => {
+  const { world, team, until, flush, post, sent } = await inTeam();
+  const now = t.mock.method(Date, "now");
+  const began = Date.now();
+  world.cluster.isCutOff = true;
+  const closed = new StoredOutbox(world.chat.store);
+  for (const number of [1, 2, 4]) {
+    now.mock.mockImplementation(() => began + number);
+    post(`${number}`);
+  }
+  now.mock.restore();
+  const place = { id: team.id, name: team.name };
+  closed.save([3, 5].map((number) => ({ key: `${number}`, place, addedAt: began + number, change: { kind: "post", text: `${number}` } })));
+  closed.release();
+  await until(() => closed.load().length === 0);
+  world.cluster.isCutOff = false;
+  await flush();
+  deepEqual(sent(), ["1", "2", "3", "4", "5"]);
+});
+
 test("a message isn't lost if its tab adds it while another tab adopts the outbox", async () => {
   const { world, flush, post, sent } = await inTeam();
   post("first");

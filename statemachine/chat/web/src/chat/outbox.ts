@@ -34,6 +34,8 @@ export interface Entry {
   key: string;
   change: Change;
   place: Place;
+  /** When the user made the change, by `Date.now()`. It orders the entries of different tabs. Release 0.8 didn't store it. */
+  addedAt?: number;
   /** The lineage in which the entry's ids are valid. Not set by early versions of the page. */
   lineage?: bigint;
   /** The session that may have executed the change. Not set until the request is sent. */
@@ -67,6 +69,17 @@ interface Follower {
 class FileLost extends Error {}
 /** The entry was removed, or the outbox stopped, before the request was sent. */
 class Withdrawn extends Error {}
+
+/** Merges two outboxes by `addedAt`. Each keeps its own order, even if the clock was set back. */
+function merge(adopted: readonly Entry[], own: readonly Entry[]): Entry[] {
+  const merged: Entry[] = [];
+  let next = 0;
+  for (const entry of adopted) {
+    while (next < own.length && (own[next].addedAt ?? 0) < (entry.addedAt ?? 0)) merged.push(own[next++]);
+    merged.push(entry);
+  }
+  return [...merged, ...own.slice(next)];
+}
 
 export class Outbox {
   readonly entries = signal<readonly Entry[]>([]);
@@ -105,7 +118,7 @@ export class Outbox {
     if (last && String(Object.values(last.change)) === String(Object.values(change))) return;
     // The change replaces a refused one, and a read mark replaces one that still waits.
     const replaced = rivals.filter(({ error, isUnknown }) => !isUnknown && (error !== undefined || change.kind === "readUpTo"));
-    const entry = { key: randomName(), change, place: { id, name, isGroup }, lineage: this.client.session.lineage };
+    const entry = { key: randomName(), change, place: { id, name, isGroup }, addedAt: Date.now(), lineage: this.client.session.lineage };
     if (done) this.#callbacks.set(entry.key, done);
     this.#set([...this.entries.value.filter((other) => !replaced.includes(other)), entry]);
     this.#run();
@@ -155,7 +168,7 @@ export class Outbox {
       if (this.#isStopped) return false;
       // An entry may return to the tab that once had it. With a new key, no attempt from that time can change it.
       const adopted = this.#validated(entries).map((entry) => ({ ...entry, key: randomName() }));
-      this.#set([...adopted, ...this.entries.value]);
+      this.#set(merge(adopted, this.entries.value));
       return true;
     });
     this.#run();
@@ -164,12 +177,12 @@ export class Outbox {
   /** Drops the ids of entries from before a restore, which may now stand for another conversation or message. */
   #validated(entries: readonly Entry[]) {
     return entries.flatMap((entry): Entry[] => {
-      const { key, change, place, lineage } = entry;
+      const { key, change, place, addedAt, lineage } = entry;
       if (lineage === undefined || lineage === this.client.session.lineage) return [entry];
       if (change.kind === "readUpTo") return [];
       const error = "The chat was restored from a backup before this was confirmed.";
       const isUnknown = entry.isUnknown || entry.session !== undefined;
-      return [{ key, lineage, error, isUnknown, place: { ...place, id: 0n }, change: change.kind === "post" ? { ...change, replyTo: undefined } : change }];
+      return [{ key, addedAt, lineage, error, isUnknown, place: { ...place, id: 0n }, change: change.kind === "post" ? { ...change, replyTo: undefined } : change }];
     });
   }
 
