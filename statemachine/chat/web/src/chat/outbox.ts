@@ -67,8 +67,12 @@ interface Follower {
 
 /** The content of a file can't be read, so its message can't be sent. */
 class FileLost extends Error {}
-/** The entry was removed, or the outbox stopped, before the request was sent. */
+/** Before the request was sent, the entry was removed, an older entry was adopted, or the outbox stopped. */
 class Withdrawn extends Error {}
+
+/** Entries with files have a queue of their own, so that an upload doesn't delay the other changes. */
+type Lane = "files" | "others";
+const laneOf = (entry: Entry): Lane => (fileOf(entry) ? "files" : "others");
 
 /** Merges two outboxes by `addedAt`. Each keeps its own order, even if the clock was set back. */
 function merge(adopted: readonly Entry[], own: readonly Entry[]): Entry[] {
@@ -90,7 +94,7 @@ export class Outbox {
   readonly #isBusy = { files: false, others: false };
   /** The callbacks of `add`, by the entry's key. */
   readonly #callbacks = new Map<string, (conversation: bigint) => void>();
-  /** Resolves when the feed is loaded, and the entries of closed tabs precede this tab's. */
+  /** Resolves when the feed is loaded, and the outboxes of closed tabs are adopted. */
   readonly #ready: Promise<unknown>;
   readonly #timer = setInterval(() => void this.#adopt(), ADOPT_MS);
   readonly #stored: StoredOutbox;
@@ -209,12 +213,17 @@ export class Outbox {
     for (const lane of ["others", "files"] as const) if (!this.#isBusy[lane]) void this.#runLane(lane);
   }
 
+  /** Returns the first entry of a lane that hasn't failed. */
+  #next(lane: Lane) {
+    return this.entries.value.find((entry) => entry.error === undefined && laneOf(entry) === lane);
+  }
+
   /** Delivers the entries of a lane that haven't failed, one after the other. */
-  async #runLane(lane: "files" | "others") {
+  async #runLane(lane: Lane) {
     this.#isBusy[lane] = true;
     await this.#ready;
     while (!this.#isStopped) {
-      const entry = this.entries.value.find((entry) => entry.error === undefined && Boolean(fileOf(entry)) === (lane === "files"));
+      const entry = this.#next(lane);
       if (!entry) break;
       try {
         await this.#deliver(entry);
@@ -262,11 +271,13 @@ export class Outbox {
   }
 
   /** Sends a change that no session has executed, or a read mark, which may be executed twice. */
-  async #send({ key, change, place }: Entry) {
+  async #send(entry: Entry) {
+    const { key, change, place } = entry;
     const request = requestOf(change, place);
     const isMark = isReadMark(change);
     // Wait until a node confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
     if (!isMark) await this.client.query({ case: "whoAmI", value: {} }, "loggedIn").catch(asTransient);
+    if (this.#next(laneOf(entry))?.key !== key) throw new Withdrawn();
     const { session } = this.client;
     const numbered = (sequence: bigint) => {
       if (!isMark) this.#update(key, { session: hex(session.id), sequence, sentAfter: this.feed.newest() });
