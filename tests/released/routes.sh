@@ -86,6 +86,8 @@ expect 'rebuild.* 503$' n1 login "$(ann "correct horse" memo-not-for-the-log)"
   fail "$(<"$dir/activate.log")"
 await_notes
 expect 'executed already.* 422$' n1 notes '{"text": "1"}' -H "authorization: Bearer $token" -H "idempotency-key: 1"
+expect 'executed already.* 422$' n1 notes '{"text": "2"}' -H "authorization: Bearer $token" -H "idempotency-key: 1" \
+  -H "x-other-token: rsmtoken$(printf %035d 0)"
 for node in n2 n3; do expect ' 40[45]$' $node login "$(ann "correct horse" memo-not-for-the-log)"; done
 expect ' 401$' n1 login "$(ann "wrong horse" memo-not-for-the-log)"
 expect ' 200$' n1 login "$(ann "correct horse" memo-not-for-the-log)"

@@ -40,6 +40,8 @@ const SHA_BYTES_MAX: usize = 64 << 10;
 
 /// Separates the user's name from the key, in a stored key.
 const USER_SEPARATOR: u8 = 0;
+/// The [`Sender::scope`] of a route's key for which the handler has named no owner.
+pub(crate) const NO_SCOPE: &str = "none";
 
 /// Responses stored by idempotency key.
 #[derive(Debug, Default, Deserialize)]
@@ -81,7 +83,7 @@ pub(crate) struct Sender<'a> {
     pub(crate) login: Option<&'a User>,
     /// The application's user for `login`, as in `cx.user`.
     pub(crate) user: Option<&'a User>,
-    /// For a route, a hash of the name that the handler has given to the key's owner, or of the caller's tokens.
+    /// For a route, a hash of the name that the handler has given to the key's owner, or [`NO_SCOPE`].
     pub(crate) scope: Option<&'a str>,
 }
 

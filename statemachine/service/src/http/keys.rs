@@ -8,24 +8,17 @@
 //! To find such conflicts, a key is also *marked* as used in namespaces with the wildcards [`ANY_USER`] and
 //! [`ANY_SCOPE`]. A mark has no response, and only causes rejections.
 
-use std::collections::BTreeSet;
-
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
-use statemachine::sha256;
 
 use super::{
     call::digest,
-    run::{TOKEN_BYTES, TOKEN_PREFIX, hash_token},
     wire::{self, Headers, KEY_SPENT, KeyOwner, REPLAYED},
 };
 use crate::{
-    Context, Source, User,
-    once::{KeyError, Sender, StoredAnswers},
+    Context, User,
+    once::{KeyError, NO_SCOPE, Sender, StoredAnswers},
 };
 
-/// The stored scope of a key for which the handler has named none: the result of [`hash_tokens`] for no tokens.
-const NO_SCOPE: &str = "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU";
 /// The scope of the mark for a key that was used with some scope.
 const ANY_SCOPE: &str = "-";
 /// The user of the mark for a key that some user has used.
@@ -55,26 +48,6 @@ impl RouteKey {
         Some(Self { key: wire::find_header(headers, "idempotency-key")?.to_owned(), scope: None })
     }
 
-    /// Whether a module of 0.8 has stored the key for the bearer token and the tokens from `new_token` in `headers`.
-    /// `login` is the user whom the node has authenticated. The log must not get the tokens' hash, as they may be weak.
-    pub(super) fn is_stored_for_tokens(
-        &self,
-        stored: &StoredAnswers,
-        headers: &Headers,
-        login: Option<&User>,
-        now_us: i64,
-    ) -> bool {
-        // A token that the node has verified stands for `login`.
-        let bearer = wire::find_header(headers, "authorization").and_then(wire::bearer_token);
-        let bearer = bearer.filter(|_| login.is_none_or(|login| login.source() == Source::Login));
-        let own = headers.iter().flat_map(|(_, value)| {
-            value.match_indices(TOKEN_PREFIX).filter_map(|(at, _)| value.get(at..at + TOKEN_BYTES))
-        });
-        let tokens = BTreeSet::from_iter(bearer.into_iter().chain(own));
-        !tokens.is_empty()
-            && stored.is_used(&self.key, Sender { login, user: None, scope: Some(&hash_tokens(tokens)) }, now_us)
-    }
-
     /// Returns this key for the owner whom the handler has named `scope`. An empty name is no scope.
     pub(super) fn with_scope(&self, scope: &str) -> Self {
         Self { scope: (!scope.is_empty()).then(|| digest(scope)), ..self.clone() }
@@ -94,11 +67,9 @@ impl RouteKey {
             return UsedBy::Caller;
         }
         let any_user = User::from(ANY_USER);
-        let of_login = login.map(|login| (Some(login), user));
-        let of_any_user = user.is_none().then_some((Some(&any_user), None));
-        let mut senders = [Some((None, None)), of_login, of_any_user].into_iter().flatten();
+        let users = [(None, None), if user.is_some() { (login, user) } else { (Some(&any_user), None) }];
         let scopes = [NO_SCOPE, self.scope.as_deref().unwrap_or(ANY_SCOPE)];
-        let conflicts = senders.any(|(login, user)| scopes.iter().any(|&scope| is_used(login, user, scope)));
+        let conflicts = users.iter().any(|&(login, user)| scopes.iter().any(|&scope| is_used(login, user, scope)));
         if conflicts { UsedBy::Anybody } else { UsedBy::Nobody }
     }
 
@@ -158,10 +129,4 @@ impl RouteKey {
         cx.keyed = Some(keyed);
         Ok(false)
     }
-}
-
-/// Hashes a caller's tokens as a module of 0.8 has done for the scope of its stored keys.
-fn hash_tokens(tokens: BTreeSet<&str>) -> String {
-    let hashes = BTreeSet::from_iter(tokens.into_iter().map(|token| format!("stand-in_{}", hash_token(token))));
-    BASE64_URL_SAFE_NO_PAD.encode(sha256(String::from_iter(hashes).as_bytes()))
 }

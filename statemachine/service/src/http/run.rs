@@ -26,9 +26,7 @@ use crate::{
 };
 
 /// A token begins with this, so that scanners for leaked secrets can recognise it.
-pub(super) const TOKEN_PREFIX: &str = "rsmtoken";
-/// The length of a token from [`Run::new_token`].
-pub(super) const TOKEN_BYTES: usize = 43;
+const TOKEN_PREFIX: &str = "rsmtoken";
 /// The bytes by which the head of a run's query may grow before the next run.
 const HEAD_GROWTH_BYTES: usize = 64;
 const STRAYED: &str = "the handler has taken another path than before its request, so it depends on something that \
@@ -147,11 +145,6 @@ pub(crate) fn answer<S: Service>(
         has_called: Cell::new(false),
         pause: RefCell::new(None),
     });
-    let is_stored = |key: &RouteKey| key.is_stored_for_tokens(stored, &head.headers, run.login.as_ref(), entry.time_us);
-    if run.reply.is_none() && run.key.as_ref().is_some_and(is_stored) {
-        let why = format!("{}, by an earlier version of the module", wire::KEY_SPENT);
-        return Ok(run.encode_response(&Response::json(&One("invalid", &why)).with_status(422)));
-    }
     (cx.user, cx.handler) = (run.user.clone(), Some(run.clone()));
     HAS_READ.set(false);
     let response = state.route(&mut cx, &run, HttpRequest::of(&mut head, body));

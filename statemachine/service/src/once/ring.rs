@@ -76,12 +76,17 @@ impl Ring {
         self.text.read(slot.start, slot.key_bytes)
     }
 
+    /// Returns the secret seed of the index.
+    pub(super) fn seed(&self) -> [u8; 16] {
+        self.seed
+    }
+
     pub(super) fn is_indexed(&self) -> bool {
         !self.buckets.is_empty()
     }
 
     /// Returns all records, oldest first.
-    pub(super) fn records(&self) -> impl ExactSizeIterator<Item = Record<'_>> {
+    pub(super) fn records(&self) -> impl ExactSizeIterator<Item = Record<'_>> + DoubleEndedIterator {
         self.slots.iter().map(|slot| self.record(slot))
     }
 

@@ -18,7 +18,7 @@ use serde::{
 };
 
 use super::{
-    StoredAnswers,
+    KeyKind, NO_SCOPE, OwnedKey, StoredAnswers, USER_SEPARATOR,
     ring::{Record, Ring},
     spent::SpentKeys,
 };
@@ -83,7 +83,7 @@ pub(super) struct SavedAnswers {
     #[serde(default)]
     spent: [SpentKeys; 2],
     #[serde(default)]
-    vouched: Option<Box<StoredAnswers>>,
+    vouched: Option<Box<Self>>,
 }
 
 fn read_answers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ring, D::Error> {
@@ -110,7 +110,41 @@ fn read_answers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ring, D::E
 }
 
 impl From<SavedAnswers> for StoredAnswers {
-    fn from(SavedAnswers { mut answers, keys, spent, vouched }: SavedAnswers) -> Self {
+    fn from(saved: SavedAnswers) -> Self {
+        let mut stored = saved.join();
+        spend_raw_route_keys(&mut stored);
+        stored
+    }
+}
+
+/// Marks each key that the routes of release 0.8 have stored as spent by an anonymous caller, so that no caller can use
+/// it at a route. Such a key's owner is a hash of tokens, which can't be matched with a user or scope.
+fn spend_raw_route_keys(StoredAnswers { ring, spent, vouched }: &mut StoredAnswers) {
+    for ring in [Some(&*ring), vouched.as_ref().map(|vouched| &vouched.ring)].into_iter().flatten() {
+        // With one expiry time for all, the keys fill as few tables as possible.
+        let mut newest_us = None;
+        for record in ring.records().rev() {
+            let Some(key) = raw_route_key(&record.key) else { continue };
+            let (mark, kind) = (OwnedKey::new(None, Some(NO_SCOPE), key).bytes, KeyKind::of(key.as_bytes()));
+            let until_us = *newest_us.get_or_insert(record.since_us) + kind.retention_us();
+            if !spent[kind as usize].contains(&mark, until_us) {
+                spent[kind as usize].insert(&mark, until_us, ring.seed());
+            }
+        }
+    }
+}
+
+/// Returns `KEY` if `stored` is `LOGIN#HASH\0KEY`, as the routes of 0.8 have written it. `HASH` is a SHA-256 in base64.
+fn raw_route_key(stored: &[u8]) -> Option<&str> {
+    let (owner, key) = str::from_utf8(stored).ok()?.split_once(char::from(USER_SEPARATOR))?;
+    let (login, hash) = owner.rsplit_once('#')?;
+    // The key of an ordinary method may begin with `openid:ISSUER#SUBJECT`.
+    (hash.len() == 43 && (login.starts_with("login:") || login.contains('#'))).then_some(key)
+}
+
+impl SavedAnswers {
+    fn join(self) -> StoredAnswers {
+        let Self { mut answers, keys, spent, vouched } = self;
         let mut ring = Ring::default();
         for (since_us, key) in keys {
             // Fast path: if the responses are in arrival order, no index is needed, and freed blocks are reused at
@@ -129,6 +163,6 @@ impl From<SavedAnswers> for StoredAnswers {
             }
         }
         ring.index();
-        Self { ring, spent, vouched }
+        StoredAnswers { ring, spent, vouched: vouched.map(|vouched| Box::new(vouched.join())) }
     }
 }

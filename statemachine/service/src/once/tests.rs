@@ -225,6 +225,28 @@ fn answers_survive_swaps_from_and_to_released_modules() {
 }
 
 #[test]
+fn keys_of_the_routes_of_0_8_are_used_up_for_all_routes_for_a_day() {
+    let hash = "h".repeat(43);
+    let mut released = Released::default();
+    for (owner, key) in [("login:", "a"), ("login:1", "b"), ("certificate:shop#ann", "c"), ("openid:issuer", "method")]
+    {
+        let own = if owner.starts_with("login:") { &mut released } else { released.vouched.get_or_insert_default() };
+        let key = format!("{owner}#{hash}\0{key}");
+        own.keys.push_back((5, key.clone()));
+        own.answers.insert(key, ReleasedAnswer { request: [1; 16], answer: "x".to_owned(), has_owner: true });
+    }
+    let upgraded: StoredAnswers = taken_over(&released);
+    for once in [&upgraded, &taken_over(&upgraded)] {
+        let used = |scope, now_us| {
+            ["a", "b", "c", "method"].map(|key| once.is_used(key, Sender { scope, ..Sender::default() }, now_us))
+        };
+        assert_eq!(used(Some(NO_SCOPE), RETENTION_US + 5), [true, true, true, false]);
+        assert_eq!([used(Some(NO_SCOPE), RETENTION_US + 6), used(None, 6)], [[false; 4]; 2]);
+        assert!(taken_over::<Released>(once) == released, "a rollback finds its keys");
+    }
+}
+
+#[test]
 fn erasure_drops_only_expired_answers() {
     for user in [None, Some("certificate:shop#ann")] {
         let mut once = StoredAnswers::default();
