@@ -61,6 +61,8 @@ export class Cluster {
   lineage = 1n;
   /** Whether the page can't reach the cluster, as while a laptop sleeps. */
   isCutOff = false;
+  /** Whether the page's node is alone. It then answers only queries that aren't linearizable. */
+  lacksMajority = false;
   /** Probability that an event is lost. */
   lossRate = 0;
   /** Returns how long to delay an event, in milliseconds. Later events can overtake it. */
@@ -96,6 +98,7 @@ export class Cluster {
       closeSession: remote(({ sessionId }) => (this.expire(sessionId), {})),
       keepAlive: remote(() => ({ nodeAddresses: [] })),
       execute: remote(({ sessionId, sequence, request }) => {
+        if (this.lacksMajority) throw new CallError("", "no majority");
         const responses = this.#session(sessionId);
         if (!responses.has(sequence)) {
           this.beforeRequest?.(request);
@@ -104,10 +107,11 @@ export class Cluster {
         return responses.get(sequence)!;
       }),
       query: remote(({ sessionId, request, minLogIndex, consistency }) => {
+        if (this.lacksMajority && consistency === Consistency.LINEARIZABLE) throw new CallError("", "no majority");
         this.#session(sessionId);
         const response = this.intercept?.(request);
         if (response) return { response, logIndex: minLogIndex };
-        if (consistency === Consistency.LINEARIZABLE || chance(0.5)) return { response: this.query(sessionId, request), logIndex: this.#index };
+        if (chance(0.5) || consistency === Consistency.LINEARIZABLE) return { response: this.query(sessionId, request), logIndex: this.#index };
         const { module, index } = this.#catchUp(minLogIndex);
         return { response: module.call("rsm_query", { ...this.#input(Kind.request, sessionId, request), index }).response, logIndex: index };
       }),

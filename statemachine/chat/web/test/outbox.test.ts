@@ -272,21 +272,23 @@ test("messages of a closed tab and of this tab are sent in the order in which th
   deepEqual(sent(), ["1", "2", "3", "4", "5"]);
 });
 
-test("a message that waits for a node lets a closed tab's older message go first", async () => {
-  const { world, team, until, flush, post, sent } = await inTeam();
-  await flush();
-  world.cluster.isCutOff = true;
-  const closed = new StoredOutbox(world.chat.store);
-  closed.save([{ key: "1", place: { id: team.id, name: team.name }, addedAt: Date.now() - 1_000, change: { kind: "post", text: "1" } }]);
-  post("2");
-  await world.advance(500);
-  closed.release();
-  dispatchEvent(new Event("visibilitychange"));
-  await until(() => closed.load().length === 0, 1);
-  world.cluster.isCutOff = false;
-  await flush();
-  deepEqual(sent(), ["1", "2"]);
-});
+for (const outage of ["isCutOff", "lacksMajority"] as const) {
+  test(`a message that waits while the page ${outage} lets a closed tab's older message go first`, async () => {
+    const { world, team, until, flush, post, sent } = await inTeam();
+    await flush();
+    world.cluster[outage] = true;
+    const closed = new StoredOutbox(world.chat.store);
+    closed.save([{ key: "1", place: { id: team.id, name: team.name }, addedAt: Date.now() - 1_000, change: { kind: "post", text: "1" } }]);
+    post("2");
+    await world.advance(500);
+    closed.release();
+    dispatchEvent(new Event("visibilitychange"));
+    await until(() => closed.load().length === 0, 1);
+    world.cluster[outage] = false;
+    await flush();
+    deepEqual(sent(), ["1", "2"]);
+  });
+}
 
 test("a message isn't lost if its tab adds it while another tab adopts the outbox", async () => {
   const { world, flush, post, sent } = await inTeam();

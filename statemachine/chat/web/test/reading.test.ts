@@ -33,6 +33,20 @@ test("messages that scroll by while nobody is there stay unread, also after the 
   deepEqual([await counts(), world.timeline!.hasSkipped.value], [[45, 45], true]);
 });
 
+for (const [type, unread] of [["navigate", 0], ["reload", 3]] as const) {
+  test(`a page that begins by "${type}" leaves ${unread} messages unread if nobody touches it`, async (t) => {
+    t.mock.method(performance, "getEntriesByType", () => [{ type }]);
+    const { world, conversation } = await withThreeUnread();
+    await world.load();
+    await world.advance(3_000);
+    world.open(conversation);
+    await world.advance(3_000);
+    world.show(world.timeline!.messages.value);
+    await world.advance(5_000);
+    deepEqual(world.conversations(ME)[0].unread, unread);
+  });
+}
+
 test("a message that is still in view is read when the user returns", async () => {
   const { world, conversation, showLast, counts } = await withOpenGroup();
   world.request("ann", { case: "post", value: { conversation, text: "four" } });

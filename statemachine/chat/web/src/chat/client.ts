@@ -11,6 +11,7 @@ import {
   type ChatResponse,
   ChatResponseSchema,
 } from "../generated/chat/v1/chat_pb";
+import { Consistency } from "../generated/replicator/v1/client_pb";
 
 export type Action = NonNullable<MessageInitShape<typeof ChatRequestSchema>["action"]>;
 type Query = NonNullable<MessageInitShape<typeof ChatQuerySchema>["action"]>;
@@ -115,12 +116,15 @@ export class Client {
     return this.#withRenewal((session) => query(session, action, expected));
   }
 
-  /**
-   * Renews the session if it has ended, and throws if no node responds. Call it before a request that must not wait
-   * through an outage and take effect long afterwards.
-   */
+  /** Renews the session if it has ended, and throws unless a majority of the nodes works. A lone node would hold a request. */
+  async confirmSession(): Promise<void> {
+    const request = encodedQuery({ case: "whoAmI", value: {} });
+    await this.#withRenewal(async (session) => answer(await session.query(request, { consistency: Consistency.LINEARIZABLE }), "loggedIn"));
+  }
+
+  /** Like `confirmSession`, with an error for the user. Call it before a request that must not take effect long afterwards. */
   async checkConnection() {
-    await this.query({ case: "whoAmI", value: {} }, "loggedIn").catch((error) => {
+    await this.confirmSession().catch((error) => {
       throw new Error(`${explain(error)} Nothing was changed.`, { cause: error });
     });
   }

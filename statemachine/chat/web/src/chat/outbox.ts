@@ -275,8 +275,8 @@ export class Outbox {
     const { key, change, place } = entry;
     const request = requestOf(change, place);
     const isMark = isReadMark(change);
-    // Wait until a node confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
-    if (!isMark) await this.client.query({ case: "whoAmI", value: {} }, "loggedIn").catch(asTransient);
+    // Wait until the cluster confirms the session. A change that is made offline then stays certainly unsent, however long that takes.
+    if (!isMark) await this.client.confirmSession().catch(asTransient);
     if (this.#next(laneOf(entry))?.key !== key) throw new Withdrawn();
     const { session } = this.client;
     const numbered = (sequence: bigint) => {

@@ -48,7 +48,9 @@ export class Reading {
     const { signal } = this.#listening;
     // A field must handle its `input` first. Otherwise a read mark renders the page, which resets the field to its old text.
     for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: sign !== "input", passive: true });
-    // Opening the page counts too.
+    // Opening the page counts too. A reload doesn't, because a node's notice of an outage reloads itself.
+    const [navigation] = performance.getEntriesByType("navigation") as PerformanceNavigationTiming[];
+    if (navigation?.type === "reload") return;
     signal.onabort = effect(() => void (chat.isReady.value && untracked(() => this.#noteUser())));
   }
 

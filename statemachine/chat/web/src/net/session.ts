@@ -63,9 +63,9 @@ export class Session {
   }
 
   /** Executes a query. Its result includes all changes that this page has seen. */
-  async query(request: Uint8Array, { patienceMs = QUERY_MS } = {}): Promise<Uint8Array> {
+  async query(request: Uint8Array, { patienceMs = QUERY_MS, consistency = Consistency.SESSION } = {}): Promise<Uint8Array> {
     const { id: sessionId, lineage, seen: minLogIndex } = this;
-    const query = { request, consistency: Consistency.SESSION, minLogIndex, sessionId, lineage };
+    const query = { request, consistency, minLogIndex, sessionId, lineage };
     const answer = await call((node, options) => node.query(query, options), patienceMs);
     this.saw(answer.logIndex);
     return answer.response;
