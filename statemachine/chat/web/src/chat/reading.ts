@@ -47,7 +47,8 @@ export class Reading {
   constructor(private readonly chat: Chat) {
     const { signal } = this.#listening;
     // A field must handle its `input` first. Otherwise a read mark renders the page, which resets the field to its old text.
-    for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: sign !== "input", passive: true });
+    // Only the window's own `focus` counts, which needs no capture. The page itself focuses its fields.
+    for (const sign of SIGNS) addEventListener(sign, () => this.#noteUser(), { signal, capture: sign !== "input" && sign !== "focus", passive: true });
     // Opening the page counts too. A reload doesn't, because a node's notice of an outage reloads itself.
     const [navigation] = performance.getEntriesByType("navigation") as PerformanceNavigationTiming[];
     if (navigation?.type === "reload") return;

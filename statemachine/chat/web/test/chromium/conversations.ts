@@ -41,6 +41,21 @@ test("messages that scroll by while nobody is there stay unread", async (t) => {
   await hasUnread(0);
 });
 
+test("a reload that focuses the text field leaves a message unread, until the mouse moves", async (t) => {
+  // Playwright's clock hides the type of a navigation.
+  const { page, bob, group, hasUnread } = await inGroup(t);
+  await bob.post(group, "unseen");
+  await hasUnread(1);
+  await page.reload();
+  await message(page, "unseen").waitFor();
+  await input(page).evaluate((field) => (field.blur(), field.focus()));
+  await page.waitForTimeout(500);
+  equal(await page.title(), "(1) Chat");
+  await page.mouse.move(100, 200);
+  await page.mouse.move(102, 200);
+  await hasUnread(0);
+});
+
 test("messages behind an enlarged picture stay unread", async (t) => {
   const { page, bob, group, hasUnread } = await inGroup(t, { hasClock: true });
   await bob.post(group, "", { file: PICTURE });
