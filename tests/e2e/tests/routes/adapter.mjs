@@ -33,6 +33,7 @@ export function listen(routes) {
     hashPassword: async (password) => password,
     checkPassword: async (password, hash) => password === hash,
     newToken: (token = randomUUID()) => ({ token, hash: token }),
+    scope() {}, // The compared requests have no idempotency keys.
     hashToken: (token) => token,
   };
   const fetch = (request) => routes.fetch(request, cx);
