@@ -2,8 +2,9 @@
 //!
 //! Each user has a separate key namespace, and all anonymous callers share one. A key is never forgotten early: if its
 //! response is evicted for lack of space, the key stays among the [`SpentKeys`], and a retry is rejected. If those are
-//! full too, calls with new keys are rejected.
+//! full too, calls with new keys are rejected. [`methods`] covers a retry after a login or a logout.
 
+mod methods;
 mod ring;
 mod saving;
 mod spent;
@@ -28,8 +29,8 @@ const RETENTION_US: i64 = 24 * 3_600 * 1_000_000;
 const AUTOMATIC_PREFIX: &[u8] = b"$auto:";
 /// How long a key with [`AUTOMATIC_PREFIX`] holds at least: five minutes.
 const AUTOMATIC_RETENTION_US: i64 = 5 * 60 * 1_000_000;
-/// Maximum number of responses in one store.
-const ANSWERS_MAX: usize = 100_000;
+/// Maximum number of records in one store. A method's call has two: its response and its mark.
+const RECORDS_MAX: usize = 200_000;
 /// Approximate maximum size of the keys and responses in one store.
 const BYTES_MAX: usize = 64 << 20;
 /// Maximum number of responses that one request evicts from each store, as its fuel is limited.
@@ -96,6 +97,8 @@ pub(crate) enum KeyError {
     Reused(String),
     /// The call was executed, and its response was evicted.
     Spent,
+    /// The key was used for this method before a login or a logout, or by somebody else.
+    OtherCaller,
     /// There is no capacity for a new key.
     Full,
 }
@@ -107,6 +110,7 @@ impl fmt::Display for KeyError {
             Self::ZeroByte => f.write_str("a key with a zero byte"),
             Self::Reused(key) => write!(f, "the key {key:?} {KEY_REUSED}"),
             Self::Spent => write!(f, "{KEY_SPENT}, and its answer is no longer stored"),
+            Self::OtherCaller => write!(f, "{KEY_SPENT}: yours before a login or logout, or else another caller's"),
             Self::Full => write!(f, "{KEYS_FULL}, so this call wasn't executed: try again later"),
         }
     }
@@ -199,7 +203,7 @@ impl StoredAnswers {
             request: hash(request),
             markers: Vec::new(),
         };
-        // The login owns the key of the call that has logged it in, and all keys that a module of 0.8 has stored.
+        // The login owns the key of the call that has logged it in, and the keys of methods from release 0.8.
         let owned = [keyed.of_account.as_ref().map(|owner| &owner.key), Some(&keyed.of_login)];
         let stores = || owned.iter().flatten().filter_map(|key| Some((self.store_of(key)?, &key.bytes)));
         // After a logout, the account has only a mark, and the login has the response. So a matching record wins.
@@ -275,7 +279,7 @@ impl StoredAnswers {
         spent.iter_mut().for_each(|keys| keys.remove_expired(now_us));
         for _ in 0..EVICTIONS_MAX {
             let is_full = added.is_some_and(|Record { key, answer, .. }| {
-                ring.len() >= ANSWERS_MAX || ring.bytes() + 2 * key.len() + answer.len() > BYTES_MAX
+                ring.len() >= RECORDS_MAX || ring.bytes() + 2 * key.len() + answer.len() > BYTES_MAX
             });
             let evicted = ring.oldest().filter(|oldest| is_full || now_us - oldest.since_us > RETENTION_US);
             let Some(evicted) = evicted else { break };

@@ -123,15 +123,14 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
         let Some(Name(mut method)) = map.next_key()? else { return Err(A::Error::custom("which method?")) };
         if method == ONCE {
             let Name(key) = map.next_value()?;
-            let login = self.cx.login();
             if self.cx.format != Format::Json {
                 return Err(A::Error::custom("answers are kept as JSON alone"));
             }
-            if self.cx.replay(&key, login.as_ref(), None, self.request).map_err(A::Error::custom)? {
-                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
+            Name(method) = map.next_key()?.ok_or_else(|| A::Error::custom("which method?"))?;
+            if self.cx.replay_method(&key, &method, self.request).map_err(A::Error::custom)? {
+                map.next_value::<IgnoredAny>()?;
                 return Ok(());
             }
-            Name(method) = map.next_key()?.ok_or_else(|| A::Error::custom("which method?"))?;
         }
         self.make(&method, &mut map)?;
         match map.next_key::<IgnoredAny>()? {

@@ -19,9 +19,11 @@ use crate::{
     once::{KeyError, NO_SCOPE, Sender, StoredAnswers},
 };
 
-/// The scope of the mark for a key that was used with some scope.
+/// A wildcard scope. An idempotency key is marked as used under it whenever its request has a scope, so that a retry
+/// without a scope is rejected.
 const ANY_SCOPE: &str = "-";
-/// The user of the mark for a key that some user has used.
+/// A wildcard user. An idempotency key is marked as used under it whenever its request has a user, so that a retry
+/// after a logout is rejected.
 const ANY_USER: &str = "any:";
 
 /// An idempotency key with its owners, as the log has it.

@@ -138,7 +138,8 @@ fn spend_raw_route_keys(StoredAnswers { ring, spent, vouched }: &mut StoredAnswe
 fn raw_route_key(stored: &[u8]) -> Option<&str> {
     let (owner, key) = str::from_utf8(stored).ok()?.split_once(char::from(USER_SEPARATOR))?;
     let (login, hash) = owner.rsplit_once('#')?;
-    // The key of an ordinary method may begin with `openid:ISSUER#SUBJECT`.
+    // `LOGIN` is `login:…`, or has a `#` itself. That excludes a method's key whose owner is `openid:ISSUER#SUBJECT`,
+    // even if the subject is as long as a hash.
     (hash.len() == 43 && (login.starts_with("login:") || login.contains('#'))).then_some(key)
 }
 

@@ -48,12 +48,12 @@ fn an_answer_is_kept_for_a_day() {
     assert_eq!(answer(&mut once, "a", b"x", RETENTION_US + 3).as_deref(), Ok("86400000003"), "others have come since");
     assert!(answer(&mut once, "a", b"y", 5).unwrap_err().contains("another request"));
     assert!(answer(&mut once, &"k".repeat(256), b"x", 5).is_err());
-    for key in 0..=ANSWERS_MAX {
+    for key in 0..=RECORDS_MAX {
         answer(&mut once, &key.to_string(), b"", RETENTION_US + 4).unwrap();
     }
-    assert_eq!(once.ring.len(), ANSWERS_MAX);
+    assert_eq!(once.ring.len(), RECORDS_MAX);
     answer(&mut once, "b", b"", 3 * RETENTION_US).unwrap();
-    assert_eq!(once.ring.len(), ANSWERS_MAX - EVICTIONS_MAX + 1, "no request pays for all that are old");
+    assert_eq!(once.ring.len(), RECORDS_MAX - EVICTIONS_MAX + 1, "no request pays for all that are old");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_key_belongs_to_its_user() {
         assert_eq!(answer_to(&mut once, user, "order-1", b"x", 9), Ok(now_us.to_string()), "{user:?}");
     }
     assert!(answer(&mut once, "certificate:shop#ann\0order-1", b"x", 9).is_err());
-    for key in 0..=ANSWERS_MAX {
+    for key in 0..=RECORDS_MAX {
         answer(&mut once, &key.to_string(), b"", 9).unwrap();
     }
     assert_eq!(answer_to(&mut once, users[1], "order-1", b"x", 10).as_deref(), Ok("2"), "others can't push it out");
@@ -104,23 +104,84 @@ fn key_of_an_account_holds_for_its_logins_and_for_nobody_else() {
     }
 }
 
+fn call_method(
+    once: &mut StoredAnswers,
+    sender: Sender<'_>,
+    (method, key): (&str, &str),
+    now_us: i64,
+) -> Result<String, KeyError> {
+    match once.begin(key, sender, method.as_bytes(), now_us)? {
+        Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
+        Err(keyed) => {
+            let keyed = once.mark_method(keyed, key, method, sender, now_us)?;
+            once.end(Some(keyed), now_us.to_string().as_bytes(), now_us, SEED);
+            Ok(now_us.to_string())
+        }
+    }
+}
+
+#[test]
+fn retry_of_a_method_after_a_login_or_logout_is_never_executed() {
+    let [ann, bob, first, second] = ["account:ann", "account:bob", "login:1", "login:2"].map(User::from);
+    let sender = |login, user| Sender { login, user, scope: None };
+    let senders = [
+        ("anonymous", sender(None, None)),
+        ("visitor 1", sender(Some(&first), None)),
+        ("visitor 2", sender(Some(&second), None)),
+        ("ann 1", sender(Some(&first), Some(&ann))),
+        ("ann 2", sender(Some(&second), Some(&ann))),
+        ("bob 2", sender(Some(&second), Some(&bob))),
+    ];
+    // A row for each first caller, and a column for each second: Replayed, eXecuted, or rejected.
+    let expected = ["R-----", "-RXR--", "-XR-RR", "---RRX", "---RRX", "---XXR"];
+    for ((name, first), expected) in senders.into_iter().zip(expected) {
+        let outcomes = senders.map(|(_, second)| {
+            let mut once = StoredAnswers::default();
+            call_method(&mut once, first, ("buy", "k"), 1).unwrap();
+            match call_method(&mut taken_over(&once), second, ("buy", "k"), 2).as_deref() {
+                Ok("1") => 'R',
+                Ok(_) => 'X',
+                Err(error) => error.to_string().strip_prefix(KEY_SPENT).map_or('?', |_| '-'),
+            }
+        });
+        assert_eq!(String::from_iter(outcomes), expected, "after {name}");
+    }
+}
+
+#[test]
+fn mark_of_a_method_holds_for_that_method_and_for_a_day() {
+    let ann = User::from("certificate:shop#ann");
+    let (guest, ann) = (Sender::default(), Sender { login: Some(&ann), user: Some(&ann), scope: None });
+    let mut once = StoredAnswers::default();
+    call_method(&mut once, guest, ("greet", "a"), 1).unwrap();
+    assert_eq!(call_method(&mut once, ann, ("pay", "a"), 2).as_deref(), Ok("2"));
+
+    call_method(&mut once, guest, ("buy", "b"), 3).unwrap();
+    let long = vec![b'x'; BYTES_MAX];
+    let Ok(Err(keyed)) = once.begin("long", guest, b"", 4) else { panic!("the key is new") };
+    once.end(Some(keyed), &long, 4, SEED);
+    assert_eq!(once.ring.len(), 1, "the mark was evicted");
+    assert_eq!(call_method(&mut once, ann, ("buy", "b"), RETENTION_US + 3), Err(KeyError::OtherCaller));
+    assert!(call_method(&mut once, ann, ("buy", "b"), RETENTION_US + 4).is_ok());
+}
+
 #[test]
 fn full_store_rejects_new_keys_and_forgets_none_before_its_time() {
     for (prefix, other, retention_us) in [("", "$auto:", RETENTION_US), ("$auto:", "", AUTOMATIC_RETENTION_US)] {
         let mut once = StoredAnswers::default();
         let call = |once: &mut _, key: usize, now_us| answer(once, &format!("{prefix}{key}"), b"", now_us);
         let taken = (0..).find(|key| call(&mut once, *key, 0).is_err()).unwrap();
-        assert_eq!(taken, ANSWERS_MAX + (spent::TABLES_MAX - 1) * spent::TABLE_KEYS_MAX + 1);
+        assert_eq!(taken, RECORDS_MAX + (spent::TABLES_MAX - 1) * spent::TABLE_KEYS_MAX + 1);
         let mut once: StoredAnswers = taken_over(&once.unexpired(retention_us));
         assert!(call(&mut once, taken, retention_us).unwrap_err().starts_with(KEYS_FULL));
         for key in (0..taken).step_by(97) {
             match call(&mut once, key, retention_us) {
                 Ok(answer) => assert_eq!(answer, "0"),
-                Err(why) => assert!(why.starts_with(KEY_SPENT) && key < taken - ANSWERS_MAX, "{key}: {why}"),
+                Err(why) => assert!(why.starts_with(KEY_SPENT) && key < taken - RECORDS_MAX, "{key}: {why}"),
             }
         }
         assert!(answer(&mut once, &format!("{other}new"), b"", 1).is_ok(), "the other kind has its own limit");
-        assert_eq!(taken_over::<Released>(&once).keys.len(), ANSWERS_MAX, "an earlier release can take over");
+        assert_eq!(taken_over::<Released>(&once).keys.len(), RECORDS_MAX, "an earlier release can take over");
         assert_eq!(call(&mut once, 0, retention_us + 1), Ok((retention_us + 1).to_string()));
         assert!(once.spent.iter().all(SpentKeys::is_empty));
     }
