@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     ClusterArgs, Failure,
     module::{
+        mixed_values::MixedValuesArgs,
         typescript::{self, Builder, Project},
         upload,
     },
@@ -54,6 +55,8 @@ pub struct InitArgs {
     /// The application's configuration, which is passed to the module. --request-bytes limits its size
     #[arg(long, value_name = "FILE")]
     app_config: Option<PathBuf>,
+    #[command(flatten)]
+    mixed_values: MixedValuesArgs,
     #[command(flatten)]
     limits: LimitFlags,
     #[command(flatten)]
@@ -159,7 +162,7 @@ impl From<LimitFlags> for pb::Limits {
 }
 
 pub async fn run(args: InitArgs) -> Result<(), Failure> {
-    let module = read_module(&args.module, args.cluster.format())?;
+    let module = Bytes::from(read_module(&args.module, args.cluster.format())?);
     let app_config = crate::app_config::read(args.app_config.as_deref(), &module, args.cluster.format())?;
     // The size limit of requests also applies to the application's configuration.
     let (bytes, max) = (app_config.len(), args.limits.request_bytes.unwrap_or(Limits::default().request_bytes));
@@ -173,7 +176,8 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     if client.endpoints().len() < args.cluster.endpoints().count() {
         return Err(anyhow!("two of the endpoints are the same: name each node once").into());
     }
-    let (made, description) = make_cluster(&client, module.into(), app_config, args.limits.into(), &tell).await?;
+    args.mixed_values.check(&module, &app_config, format)?;
+    let (made, description) = make_cluster(&client, module, app_config, args.limits.into(), &tell).await?;
     let (cluster, module) = (output::hex(&made.cluster_id), output::hex(&made.module_sha256));
     let nodes: Vec<&str> = made.members.iter().map(|member| member.node_id.as_str()).collect();
     let json = json!({ "cluster_id": cluster, "module_sha256": module, "module": description, "nodes": nodes });

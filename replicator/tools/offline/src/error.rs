@@ -77,6 +77,9 @@ pub enum OfflineError {
     /// A migration's backfill, which runs in batches after the module swap, would fail.
     #[error("a migration would fail after the swap: {0}")]
     Backfill(String),
+    /// The module has failed to examine its SQL statements.
+    #[error("the module can't examine its statements: {0}")]
+    Analysis(String),
     /// The module has failed to list the runs of its workflows.
     #[error("the runs of workflows can't be listed: {0}")]
     Runs(String),

@@ -59,6 +59,34 @@ fn long_swap_is_named_and_outlasts_the_timeout_of_activate() {
 
 #[test]
 #[ignore = "compiles the engine for TypeScript: make test-all"]
+fn module_that_mixes_times_enters_no_cluster_by_default() {
+    const MIXED: &str = "sql`select value from counter where since < ${new Date().toISOString()}`";
+    const WORDS: [&str; 3] = ["app.ts:", "two forms of time", "--allow-mixed-values"];
+    scenario(async |s| {
+        let app = Folder::new(s, "times").await?;
+        let migration = "alter table counter add since text; update counter set since = current_timestamp";
+        let source = app.read("app.ts")?.replace("+ ${amount}", "+ ${amount}, since = current_timestamp");
+        app.write("app.ts", &source)?;
+        let right = build(&app, "right", &[("002_since.sql", migration)]).await?;
+        app.write("app.ts", source.replace("sql`select value from counter`", MIXED))?;
+        let wrong = build(&app, "wrong", &[]).await?;
+
+        let mut cluster = s.blank(1).await?;
+        cluster.try_init(Path::new(&wrong), &[]).await?.exits(1)?.complains_of(&WORDS)?;
+        cluster.init(Path::new(&wrong), &["--allow-mixed-values"]).await?;
+        let hash = app.run("module build -o json").await?.exits(0)?.json()?["sha256"].clone();
+        cluster.replicator(&["module", "activate", &right]).await?.exits(0)?;
+        for arguments in [&[&wrong, "--yes"][..], &[&wrong, "--dry-run"], &[hash.as_str().unwrap_or_default()]] {
+            let command = [&["module", "activate"], arguments].concat();
+            cluster.replicator(&command).await?.exits(1)?.complains_of(&WORDS)?;
+        }
+        cluster.replicator(&["module", "rollback"]).await?.exits(0)?;
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "compiles the engine for TypeScript: make test-all"]
 fn pause_names_the_backfill_that_a_later_file_forces() {
     scenario(async |s| {
         let app = Folder::new(s, "filling").await?;

@@ -6,7 +6,7 @@ use anstyle::AnsiColor;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::check::{CheckResult, Example, Finding, Report, Workload, check};
+use replicator_offline::check::{CheckResult, Example, Finding, GENERATED_REQUESTS, Report, Workload, check};
 use replicator_terminal::decode;
 use replicator_types::LogIndex;
 use serde_json::{Deserializer, Value, json};
@@ -50,9 +50,6 @@ pub struct CheckArgs {
     #[command(flatten)]
     output: Output,
 }
-
-/// The default number of generated requests.
-const REQUESTS: u64 = 2_000;
 
 #[derive(Debug, Clone)]
 enum RequestSource {
@@ -123,7 +120,9 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
         None => {
             let (requests, given) = match &args.requests {
                 RequestSource::Generated(requests) => (*requests, Vec::new()),
-                RequestSource::Examples(file) => (REQUESTS, read_examples(file, || app_config::is_service(&module))?),
+                RequestSource::Examples(file) => {
+                    (GENERATED_REQUESTS, read_examples(file, || app_config::is_service(&module))?)
+                }
             };
             Workload::Generated { requests, given, config }
         }

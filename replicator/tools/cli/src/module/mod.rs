@@ -7,6 +7,7 @@ mod client;
 pub mod diff;
 mod differing_parts;
 pub mod losses;
+pub(crate) mod mixed_values;
 mod new;
 pub mod nodes;
 pub(crate) mod online;

@@ -151,6 +151,7 @@ async fn run_activate_command(cluster: &Cluster, hash: &[u8], yes: bool) -> anyh
     let (hash, timeout) = (output::hex(hash), STEP_TIMEOUT.as_secs().to_string());
     let mut command = replicator_command()?;
     command.args(["module", "activate", &hash, "--strand-runs", "--timeout", &timeout]).args(yes.then_some("--yes"));
+    command.arg("--allow-mixed-values"); // `check_module` has looked for them.
     command.arg("--endpoints").arg(cluster.replica_endpoints().join(","));
     command.arg("--save-dir").arg(cluster.dir().join("saved"));
     let status = command.stdout(Stdio::null()).status().await.context(PROGRAM_MISSING)?;

@@ -21,7 +21,9 @@ use replicator_machine::{
 };
 use replicator_types::{LogIndex, ModuleHash, Position, User};
 
-use super::{Finding, Report, Workload, coverage::Coverage, generated_log, hazards, statics, tables, variables};
+use super::{
+    Finding, Report, Workload, coverage::Coverage, generated_log, hazards, mixed_values, statics, tables, variables,
+};
 use crate::{
     CostliestCall, History, ModuleState, Modules, OfflineError, Progress, Replay, StateDifferences,
     module_comparison::{Differences, copy},
@@ -76,7 +78,7 @@ pub(super) fn check(
             if let Some(fresh) = others.fresh.take() {
                 statics::check(interface, fresh, others.queries.iter(), report)?;
             }
-            tables::check_forms(interface, || start_replay(history, others.hash, &others.modules), report)?;
+            mixed_values::check(interface, || start_replay(history, others.hash, &others.modules), report)?;
             variables::check(first.machine(), || start_replay(history, others.hash, &others.modules), report)?;
             others.judge(&mut first, report);
             tables::check_statements(interface, first.machine(), report)?;

@@ -48,40 +48,12 @@ pub(super) fn log(
     config: &Bytes,
 ) -> Result<(InMemoryHistory, Vec<(usize, String)>), OfflineError> {
     let mut generator = LogGenerator::begin(module, config)?;
-    let mut made = Requests::for_module(module, interface, given);
-    let callers = generator.begin_users(&mut made)?;
-    let (mut examples, mut invalid) = (given.iter(), Vec::new());
-    let method = |request: &[u8]| ServiceCall::read(request).map(|call| call.method);
-    let (mut fuel_used, fuel_max) = (BTreeMap::<String, u64>::new(), METHOD_FUEL_PER_REQUEST * requests.max(400));
-    for _ in 0..requests.max(given.len() as u64) {
-        generator.write_between_requests()?;
-        if let Some(methods) = &mut made.methods {
-            methods.values.now_ms = generator.time_us / 1_000;
-        }
-        let example = examples.next();
-        let has_fuel = |request: &Bytes| method(request).and_then(|name| fuel_used.get(&name)) < Some(&fuel_max);
-        let mut drawn = iter::repeat_with(|| made.next(&mut generator.random)).take(DRAWS_MAX);
-        let Some(request) = drawn.find(|request| example.is_some() || has_fuel(request)) else { break };
-        let user = match example {
-            Some(example) => example.user.clone().or_else(|| callers.first().map(|caller| caller.user.clone())),
-            // The out-of-range index `callers.len()` selects an anonymous caller.
-            None => callers.get(generator.random.below(callers.len() + 1)).map(|caller| caller.user.clone()),
-        };
-        let answer = generator.send(user, request.clone())?;
-        if let Some(name) = method(&request) {
-            *fuel_used.entry(name).or_default() += generator.machine.last_call_fuel();
-        }
-        made.learn(&request, &answer, &mut generator.random);
-        if let Some(example) = example.filter(|_| answer.starts_with(INVALID)) {
-            let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
-            invalid.push((example.line, answer["invalid"].as_str().unwrap_or_default().to_owned()));
-        }
-    }
+    let invalid = generator.send_requests(module, interface, requests, given)?;
     Ok((InMemoryHistory::default().followed_by(generator.entries, vec![module.clone()])?, invalid))
 }
 
-struct LogGenerator {
-    machine: Machine,
+pub(super) struct LogGenerator {
+    pub(super) machine: Machine,
     entries: Vec<HistoryEntry>,
     time_us: i64,
     random: ModuleRandom,
@@ -91,7 +63,7 @@ struct LogGenerator {
 
 impl LogGenerator {
     /// Writes the genesis entry, raises the log to the newest feature level, and opens the sessions.
-    fn begin(module: &Bytes, config: &Bytes) -> Result<Self, OfflineError> {
+    pub(super) fn begin(module: &Bytes, config: &Bytes) -> Result<Self, OfflineError> {
         let mut modules = Modules::default();
         let hash = modules.add(module.clone());
         let genesis = Genesis {
@@ -113,6 +85,46 @@ impl LogGenerator {
         generator.write(Command::RaiseLevel { level: FEATURE_LEVEL })?;
         generator.open_sessions()?;
         Ok(generator)
+    }
+
+    /// Appends the requests that [`log`] describes, and returns the examples that the service can't parse.
+    pub(super) fn send_requests(
+        &mut self,
+        module: &Bytes,
+        interface: &str,
+        requests: u64,
+        given: &[Example],
+    ) -> Result<Vec<(usize, String)>, OfflineError> {
+        let mut made = Requests::for_module(module, interface, given);
+        let callers = self.begin_users(&mut made)?;
+        let (mut examples, mut invalid) = (given.iter(), Vec::new());
+        let method = |request: &[u8]| ServiceCall::read(request).map(|call| call.method);
+        let (mut fuel_used, fuel_max) = (BTreeMap::<String, u64>::new(), METHOD_FUEL_PER_REQUEST * requests.max(400));
+        for _ in 0..requests.max(given.len() as u64) {
+            self.write_between_requests()?;
+            if let Some(methods) = &mut made.methods {
+                methods.values.now_ms = self.time_us / 1_000;
+            }
+            let example = examples.next();
+            let has_fuel = |request: &Bytes| method(request).and_then(|name| fuel_used.get(&name)) < Some(&fuel_max);
+            let mut drawn = iter::repeat_with(|| made.next(&mut self.random)).take(DRAWS_MAX);
+            let Some(request) = drawn.find(|request| example.is_some() || has_fuel(request)) else { break };
+            let user = match example {
+                Some(example) => example.user.clone().or_else(|| callers.first().map(|caller| caller.user.clone())),
+                // The out-of-range index `callers.len()` selects an anonymous caller.
+                None => callers.get(self.random.below(callers.len() + 1)).map(|caller| caller.user.clone()),
+            };
+            let answer = self.send(user, request.clone())?;
+            if let Some(name) = method(&request) {
+                *fuel_used.entry(name).or_default() += self.machine.last_call_fuel();
+            }
+            made.learn(&request, &answer, &mut self.random);
+            if let Some(example) = example.filter(|_| answer.starts_with(INVALID)) {
+                let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
+                invalid.push((example.line, answer["invalid"].as_str().unwrap_or_default().to_owned()));
+            }
+        }
+        Ok(invalid)
     }
 
     /// Creates the test users, and signs them up if the service has accounts. Returns no users if the module doesn't

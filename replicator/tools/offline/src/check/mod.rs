@@ -15,6 +15,7 @@ mod dynamic;
 mod form;
 mod generated_log;
 mod hazards;
+mod mixed_values;
 mod requests;
 mod statics;
 mod tables;
@@ -31,11 +32,17 @@ use replicator_types::User;
 
 use crate::{CostliestCall, History, OfflineError, Progress};
 
-pub use self::tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS};
+pub use self::{
+    mixed_values::{MixedValues, find_mixed_values},
+    tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
+};
 pub(crate) use self::{
     tables::{find_forced_backfills, find_risks, finish_backfills},
     variables::{find_lost_variables, is_typescript},
 };
+
+/// The default number of generated requests.
+pub const GENERATED_REQUESTS: u64 = 2_000;
 
 /// The verdict of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Finding, Report};
-use crate::{History, Loss, LossKind, ModuleState, OfflineError, Progress, Replay, client_response, rehearse};
+use crate::{History, Loss, LossKind, ModuleState, OfflineError, Progress, client_response, rehearse};
 
 /// The privileged user that may inspect a service's tables and run arbitrary SQL.
 pub const SQL_OPERATOR: &str = "operator:sql";
@@ -16,7 +16,6 @@ pub const LONG_SQL_OPERATOR: &str = "operator:long:sql";
 /// Initial number of rows per step of a batched SQL statement. Halved whenever a step runs out of fuel.
 pub const STEP_ROWS: u32 = 2_000;
 const TABLES_QUERY: &[u8] = br#"{"$tables": {}}"#;
-const FORMS_CALL: &[u8] = br#"{"$forms": {}}"#;
 
 /// The response to [`TABLES_QUERY`].
 #[derive(Deserialize)]
@@ -55,22 +54,7 @@ struct Scan {
     is_selective: bool,
 }
 
-/// The response to [`FORMS_CALL`].
-#[derive(Deserialize)]
-struct FormsResponse {
-    ok: Vec<Mistake>,
-}
-
-/// A statement that mixes forms of times, or orders decimals as text.
-#[derive(Deserialize)]
-struct Mistake {
-    /// The file and line of the statement, unless its text is made at run time.
-    at: Option<String>,
-    sql: String,
-    error: String,
-}
-
-fn has_tables(interface: &str) -> bool {
+pub(super) fn has_tables(interface: &str) -> bool {
     serde_json::from_str::<Value>(interface).is_ok_and(|interface| interface["tables"].is_object())
 }
 
@@ -144,53 +128,6 @@ pub(super) fn check_statements(
     }
     judge(describe(machine)?, report);
     Ok(())
-}
-
-/// Rejects statements that mix forms of times, or order decimals as text. The first [`FORMS_CALL`] makes the module
-/// record what it binds. That modifies its memory, so the check has a separate replay.
-pub(super) fn check_forms<'h>(
-    interface: &str,
-    start_replay: impl FnOnce() -> Result<Replay<'h>, OfflineError>,
-    report: &mut Report,
-) -> Result<(), OfflineError> {
-    if !has_tables(interface) {
-        return Ok(());
-    }
-    let mut replay = start_replay()?;
-    let until = replay.history().committed().ok_or(OfflineError::Empty)?;
-    // The operator's fuel rises with this level, so a rollback after the rise couldn't repeat an earlier call.
-    while replay.machine().level() < Some(super::variables::LONG_WORK_LEVEL) && replay.next() <= until {
-        replay.run_to(replay.next(), &mut |_| {})?;
-    }
-    // A module that was built with release 0.8 lacks the call.
-    if replay.machine().genesis().is_none() || find_mistakes(replay.machine())?.is_err() {
-        return Ok(());
-    }
-    replay.run_to(until, &mut |_| {})?;
-    match find_mistakes(replay.machine())? {
-        Err(why) => report.add("values", Finding::Warn, format!("their forms can't be examined: {why}")),
-        Ok(mistakes) if mistakes.is_empty() => {
-            report.add("values", Finding::Ok, "no statement was seen to compare times or decimals wrongly");
-        }
-        Ok(mistakes) => {
-            for Mistake { at, sql, error } in mistakes {
-                let at = at.map(|at| format!("{at}: ")).unwrap_or_default();
-                let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
-                report.add("values", Finding::Refused, format!("{at}{error}. In: {sql}"));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Sends [`FORMS_CALL`]. The inner error is the module's trap, or its unexpected response.
-fn find_mistakes(machine: &mut Machine) -> Result<Result<Vec<Mistake>, String>, OfflineError> {
-    let operator = User::try_from(LONG_SQL_OPERATOR.to_owned()).expect("the name is short");
-    let result = machine.try_request(&operator, &Bytes::from_static(FORMS_CALL)).map_err(OfflineError::Query)?;
-    Ok(client_response(&result).map_err(ToString::to_string).and_then(|reply| {
-        let response = serde_json::from_slice::<FormsResponse>(reply);
-        response.map(|response| response.ok).map_err(|_| String::from_utf8_lossy(reply).into_owned())
-    }))
 }
 
 /// After a swap, asks the new module which of its migration statements may have destroyed data. Empty if `state` has no
