@@ -74,6 +74,11 @@ impl AnonymousSessions {
         Err(Status::resource_exhausted("too many sessions of anonymous callers are open: try again later"))
     }
 
+    /// Whether this node is counting `session`.
+    pub(super) fn contains(&self, session: &SessionId, now: Instant) -> bool {
+        self.lock().sessions.get(session).is_some_and(|slot| slot.until > now)
+    }
+
     /// Restarts the time to live of `session`. Returns false if this node isn't counting it.
     pub(super) fn renew(&self, session: &SessionId, now: Instant) -> bool {
         self.lock().sessions.get_mut(session).map(|session| session.until = now + TTL_MAX).is_some()

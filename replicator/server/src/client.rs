@@ -85,20 +85,24 @@ impl ClientApi {
         self.context_of(caller, request.extensions().get(), request.metadata().as_ref())
     }
 
-    /// Waits until an anonymous `call` is within its rate limit: that of its session if that is open, and otherwise that
-    /// of its network. The call's time starts after the wait.
+    /// Waits until an anonymous `call` is within its rate limit: that of its session if this node's quota counts the
+    /// session, and otherwise that of its network. The call's time starts after the wait.
     async fn wait_for_turn(&self, call: &mut CallContext, session_id: &[u8]) -> Result<(), Status> {
         let Some(network) = call.network else { return Ok(()) };
         // Boxed, so that the calls of other callers don't reserve memory for the timers.
         Box::pin(async {
-            let session = match session(session_id) {
-                Ok(session) if matches!(self.node.sessions.has_session(session).await, Ok(true)) => Some(session),
-                _ => None,
-            };
-            let delay = self.users.limit(network, session)?;
+            let session = session(session_id).ok();
+            let counted = session.filter(|session| self.anonymous.contains(session, Instant::now()));
+            let delay = self.users.limit(network, counted)?;
             if !delay.is_zero() {
                 call.deadline += delay;
                 tokio::time::sleep(delay).await;
+            }
+            // A session from another node gets its own rate limit for later calls, if the quota has a slot for it.
+            if let (Some(session), None) = (session, counted)
+                && matches!(self.node.sessions.has_session(session).await, Ok(true))
+            {
+                let _ = self.admit_anonymous_use(session, network, call.deadline).await;
             }
             Ok(())
         })

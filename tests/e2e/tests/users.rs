@@ -194,14 +194,20 @@ fn nodes_tell_browsers_and_logins_apart() {
         };
         wait_until("the login has ended", async || is_stranger(&other_tab).await).await?;
 
-        // All three users send the same idempotency key and order. Each of them gets an order of their own, and
-        // repeating it at another node gives the same answer.
-        let (key, order) = (["idempotency-key: order-1".to_owned()], r#"{"name": "orders", "amount": 1}"#);
+        // Two visitors send the same idempotency key and order. Each of them gets an order of their own, and repeating
+        // it at another node gives the same answer. A user with that key may be one of them, who has logged in since.
+        let (keys, order) = (["order-1", "order-2"], r#"{"name": "orders", "amount": 1}"#);
+        let [key, other_key] = keys.map(|key| [format!("idempotency-key: {key}")]);
         for round in 0..2 {
-            for (node, (browser, expected)) in [(&ann, 1), (&bob, 2), (&eve, 3)].into_iter().enumerate() {
+            let calls = [(&ann, &key, 1), (&bob, &key, 2), (&eve, &other_key, 3)];
+            for (node, (browser, key, expected)) in calls.into_iter().enumerate() {
                 let node = (node + round) % 3;
-                let answer = browser.ask(&cluster, node, "POST /v1/call/add", &key, order).await?;
+                let answer = browser.ask(&cluster, node, "POST /v1/call/add", key, order).await?;
                 ensure!((answer.status, &answer.body) == (200, &json!({ "ok": expected })), "{}", answer.body);
+            }
+            for (browser, key) in [(&eve, &key), (&ann, &other_key)] {
+                let answer = browser.ask(&cluster, round, "POST /v1/call/add", key, order).await?;
+                ensure!(answer.status == 409 && answer.body["invalid"].is_string(), "{}", answer.body);
             }
         }
         let without_page = [format!("host: {}", cluster[0].client_address), ann.cookie_header()];
@@ -323,6 +329,38 @@ fn each_method_that_names_a_session_limits_the_public() {
                 }
                 ensure!(is_limited, "{method} isn't limited for {payer}");
             }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn only_sessions_within_the_quota_of_an_address_get_their_own_limit() {
+    scenario(async |s| {
+        let mut cluster = s.prepare_with(1, 0, "public = true\npublic_calls_per_sec = 1\n").await?;
+        cluster.certify()?;
+        cluster.start_all().await?;
+        cluster.init(&module("tally"), &["--sessions", "32"]).await?; // An address may hold one of them.
+        let stranger = Arc::new(Tls::read(&cluster.dir().join("certificates/authority.pem"))?);
+        let channel = stranger.channel(format!("http://{}", cluster[0].client_address).parse()?).await?;
+        // An operator opens the sessions, so the node hasn't counted them, as if another node had opened them.
+        let mut operator = cluster.node(0).await?;
+        for payer in ["this session", "127.0.0.1"] {
+            let session_id = operator.open_session(pb::OpenSessionRequest::default()).await?.into_inner().session_id;
+            let query = async |_| {
+                let query = pb::QueryRequest { session_id: session_id.clone(), ..<_>::default() };
+                let refused = ReplicatorServiceClient::new(channel.clone()).query(query).await.err();
+                refused.map(|refused| refused.message().to_owned()).filter(|why| why.contains("calls a second"))
+            };
+            query(0).await;
+            let mut calls = FuturesUnordered::from_iter((0..20).map(query));
+            let mut limited = None;
+            while limited.is_none()
+                && let Some(why) = calls.next().await
+            {
+                limited = why;
+            }
+            ensure!(limited.as_ref().is_some_and(|why| why.starts_with(payer)), "{payer}: {limited:?}");
         }
         Ok(())
     });

@@ -35,7 +35,8 @@ impl AnonymousLimits {
         Self { networks: RateLimit::new(per_second), sessions }
     }
 
-    /// Like [`RateLimit::reserve`], for a call from `network`. `session` must be open.
+    /// Like [`RateLimit::reserve`], for a call from `network`. `session` must count against the node's quota of
+    /// sessions.
     pub(super) fn reserve(&self, network: IpAddr, session: Option<SessionId>, now: Instant) -> Option<Duration> {
         match session {
             // The network's spare capacity serves the first calls of a session.
