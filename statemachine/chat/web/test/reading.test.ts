@@ -3,6 +3,9 @@ import "./browser";
 import { deepEqual } from "node:assert/strict";
 import { test } from "node:test";
 
+import { fromBinary } from "@bufbuild/protobuf";
+
+import { ExecuteRequestSchema } from "../src/generated/replicator/v1/client_pb";
 import { ME, withThreeUnread, type World } from "./world";
 
 const moveMouse = () => dispatchEvent(new Event("pointermove"));
@@ -71,4 +74,26 @@ test("messages that were seen just before a reload are read", async () => {
   showLast(8);
   await world.load();
   deepEqual(await counts(), [0, 0]);
+});
+
+test("messages that were seen just before the tab closes are read, although no page follows", async (t) => {
+  const { world, showLast, counts } = await withOpenGroup();
+  t.mock.method(globalThis, "fetch", async (url: string, { body, keepalive }: RequestInit) => {
+    if (keepalive && url.endsWith("/Execute")) {
+      const { sessionId, request } = fromBinary(ExecuteRequestSchema, (body as Uint8Array).subarray(5)); // After gRPC's frame header.
+      world.cluster.execute(sessionId, request);
+    }
+    throw new TypeError("the page is gone");
+  });
+  showLast(8);
+  world.chat.close();
+  deepEqual((await counts())[1], 0);
+});
+
+test("messages that were seen just before a logout are read", async () => {
+  const { world, showLast, counts } = await withOpenGroup();
+  showLast(8);
+  world.chat.outbox.stop();
+  world.chat.logOut().catch(() => {}); // This page's login has no device key to remove.
+  deepEqual((await counts())[1], 0);
 });

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::settings;
 use crate::{
-    account::{self, Account, Reply, unexpected},
+    account::{self, Account, Reply, Urgency, unexpected},
     args::Global,
     device::Device,
     failure::{Refused, explain, is_refused, needs_login, refused, usage},
@@ -119,6 +119,8 @@ pub(super) async fn logout(global: &Global) -> Result<()> {
             return Err(error);
         }
     };
+    // A listener may have deferred read marks. If they can't be sent, the user must still be able to log out.
+    let _ = account.mark(account.session.lineage(), Vec::new(), None, Urgency::Now).await;
     let log_out = chat_request::Action::Logout(chat::Logout {});
     let action = match Device::load(&account.store, &account.name) {
         Some(device) => chat_request::Action::EndLogin(chat::EndLogin { login_id: device.login_id }),

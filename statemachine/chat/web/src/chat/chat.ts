@@ -147,6 +147,8 @@ export class Chat {
   /** Ends the login of this browser. Call `close` afterwards. */
   async logOut() {
     this.feed.stop(); // This page needn't tell its user that it was logged out.
+    const marks = this.reading.pendingRequest();
+    if (marks) await this.client.execute(marks, "marked").catch(() => {}); // The login must end in any case.
     const { logins } = await this.client.query({ case: "getAccount", value: {} }, "accountDetails");
     const loginId = logins.find(({ isThis }) => isThis)?.id;
     await this.client.execute({ case: "endLogin", value: { loginId } }, "done");
@@ -156,7 +158,7 @@ export class Chat {
   close() {
     this.#stopAnnouncing();
     for (const part of [this.reading, this.feed, this.#events, this.outbox]) part.stop();
-    this.contacts.leave(this.outbox.needsSession());
+    this.contacts.leave(this.outbox.needsSession(), this.reading.pendingRequest());
   }
 
   #contactNames() {

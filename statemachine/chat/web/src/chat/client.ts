@@ -151,9 +151,9 @@ export class Client {
     return (this.session = next);
   }
 
-  /** Sends a last notice while the page is closing, and closes the session unless it `staysOpen`. */
-  leave(lastQuery: Query, staysOpen: boolean) {
-    this.session.leave(encodedQuery(lastQuery), staysOpen);
+  /** Like `Session.leave`. */
+  leave(lastQuery: Query, staysOpen: boolean, lastRequest?: Action) {
+    this.session.leave(encodedQuery(lastQuery), staysOpen, lastRequest && encodedRequest(lastRequest));
   }
 
   async #withRenewal<T>(ask: (session: Session) => Promise<T>): Promise<T> {

@@ -3,7 +3,7 @@
 import { signal } from "@preact/signals";
 
 import { Presence, type PresenceNotice, type TypingNotice } from "../generated/chat/v1/chat_pb";
-import type { Client } from "./client";
+import type { Action, Client } from "./client";
 
 /** Maximum number of accounts in one announcement. */
 const NAMES_MAX = 100;
@@ -81,9 +81,9 @@ export class Contacts {
     this.client.notify({ case: "typingIn", value: { conversation } });
   }
 
-  leave(keepsSession: boolean) {
+  leave(keepsSession: boolean, lastRequest?: Action) {
     clearInterval(this.#timer);
-    this.client.leave({ case: "announce", value: { presence: Presence.GONE, to: this.names().slice(0, NAMES_MAX), asks: false } }, keepsSession);
+    this.client.leave({ case: "announce", value: { presence: Presence.GONE, to: this.names().slice(0, NAMES_MAX), asks: false } }, keepsSession, lastRequest);
   }
 
   #announce(to: string[], asks: boolean) {

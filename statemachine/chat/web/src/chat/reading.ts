@@ -9,6 +9,7 @@ import { computed, effect, signal, untracked } from "@preact/signals";
 
 import type { Conversation } from "../generated/chat/v1/chat_pb";
 import type { Chat } from "./chat";
+import type { Action } from "./client";
 import type { Timeline } from "./timeline";
 
 /** Events that show that somebody is at the screen. */
@@ -59,6 +60,12 @@ export class Reading {
   look(measure: () => Viewport | undefined) {
     this.#measure = measure;
     this.#decide();
+  }
+
+  /** Returns one request with all read marks that the module hasn't confirmed, if there are any. */
+  pendingRequest(): Action | undefined {
+    const conversations = Array.from(this.pendingMarks.value, ([conversation, messageId]) => ({ conversation, messageId }));
+    return conversations.length > 0 ? { case: "readMany", value: { conversations } } : undefined;
   }
 
   /** Call this before the outbox stops, so that it stores the last read marks for the next page. */

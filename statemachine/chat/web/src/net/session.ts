@@ -80,12 +80,17 @@ export class Session {
     learn(nodeAddresses);
   }
 
-  /** Sends a last query while the page is closing, and closes the session unless it `staysOpen`. Doesn't wait for either. */
-  leave(lastQuery: Uint8Array, staysOpen: boolean) {
+  /**
+   * Sends a last query while the page is closing. Unless the session `staysOpen`, sends `lastRequest`, which may get lost,
+   * and then closes the session. Waits for nothing.
+   */
+  leave(lastQuery: Uint8Array, staysOpen: boolean, lastRequest?: Uint8Array) {
     this.#isClosed = true;
-    const node = keepaliveClient(currentNode());
-    void node.query({ request: lastQuery, consistency: Consistency.LOCAL, sessionId: this.id }).catch(() => {});
-    if (!staysOpen) void node.closeSession({ sessionId: this.id }).catch(() => {});
+    const [node, sessionId, sequence] = [keepaliveClient(currentNode()), this.id, this.#next];
+    void node.query({ request: lastQuery, consistency: Consistency.LOCAL, sessionId }).catch(() => {});
+    const close = () => node.closeSession({ sessionId }).catch(() => {});
+    // If the page is gone before the response, the session expires by itself.
+    if (!staysOpen) void (lastRequest ? node.execute({ sessionId, sequence, ackedBelow: sequence, request: lastRequest }).then(close, close) : close());
     this.forget();
   }
 

@@ -98,6 +98,17 @@ fn killed_listen_repeats_no_message_whose_mark_it_has_deferred() {
 }
 
 #[test]
+fn logout_sends_the_marks_that_a_killed_listen_has_deferred() {
+    let (server, alice, mut listen, team) = start();
+    server.post("bob", team, "third");
+    hear(&mut listen, &["third"]);
+    listen.signal(Signal::KILL);
+    listen.child.wait().unwrap();
+    alice.run(0, &["logout"]);
+    assert!(server.unread("alice") <= 1, "only the mark of the last message may be unsaved");
+}
+
+#[test]
 fn signal_ends_the_interactive_mode_after_its_marks() {
     let server = Server::start(1);
     ["alice", "bob"].into_iter().for_each(|name| server.enter(name));
