@@ -122,3 +122,25 @@ fn interrupt_and_repeat_each_request() -> Option<()> {
     assert!(server.file(sent + 1) == first && server.file(sent + 2) == second, "the files were mixed up");
     Some(())
 }
+
+#[test]
+fn export_has_each_message_of_several_pages_once() {
+    let server = Server::start(1);
+    ["alice", "bob"].into_iter().for_each(|name| server.enter(name));
+    let groups = ["first", "second"].map(|name| (name, server.create_group("alice", name, &["bob"])));
+    let alice = User::new(&server, "alice");
+    alice.run(0, &["login", "alice"]);
+    // Only the first group has the chat's message 1, which needs a query of its own.
+    let numbers = |group: usize| (0..2_100).filter(move |number| (number % 100 == 1) == (group == 1));
+    for number in 0..2_100 {
+        server.post("bob", groups[usize::from(number % 100 == 1)].1, &number.to_string());
+    }
+    for (group, (name, _)) in groups.into_iter().enumerate() {
+        let folder = alice.folder.path().join(name);
+        alice.run(0, &["export", name, folder.to_str().unwrap()]);
+        let export: Value = serde_json::from_slice(&fs::read(folder.join("messages.json")).unwrap()).unwrap();
+        let texts = export["messages"].as_array().unwrap().iter().filter_map(|message| message["text"].as_str());
+        let exported = Vec::from_iter(texts.filter_map(|text| text.parse::<u32>().ok()));
+        assert_eq!(exported, Vec::from_iter(numbers(group)), "{name}");
+    }
+}
