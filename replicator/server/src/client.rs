@@ -94,15 +94,17 @@ impl ClientApi {
             let session = session(session_id).ok();
             let counted = session.filter(|session| self.anonymous.contains(session, Instant::now()));
             let delay = self.users.limit(network, counted)?;
+            // A session from another node gets its own rate limit if the quota has a slot for it. Its first call is
+            // charged to the network, which bounds these look-ups, but needn't wait: a whole office may have failed over.
+            if let (Some(session), None) = (session, counted)
+                && matches!(self.node.sessions.has_session(session).await, Ok(true))
+                && self.admit_anonymous_use(session, network, call.deadline).await.is_ok()
+            {
+                return Ok(());
+            }
             if !delay.is_zero() {
                 call.deadline += delay;
                 tokio::time::sleep(delay).await;
-            }
-            // A session from another node gets its own rate limit for later calls, if the quota has a slot for it.
-            if let (Some(session), None) = (session, counted)
-                && matches!(self.node.sessions.has_session(session).await, Ok(true))
-            {
-                let _ = self.admit_anonymous_use(session, network, call.deadline).await;
             }
             Ok(())
         })
