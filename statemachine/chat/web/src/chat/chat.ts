@@ -148,7 +148,8 @@ export class Chat {
   async logOut() {
     this.feed.stop(); // This page needn't tell its user that it was logged out.
     const marks = this.reading.pendingRequest();
-    if (marks) await this.client.execute(marks, "marked").catch(() => {}); // The login must end in any case.
+    // A session executes its requests in order, so the marks precede the end of the login.
+    if (marks) this.client.execute(marks, "marked").catch(() => {});
     const { logins } = await this.client.query({ case: "getAccount", value: {} }, "accountDetails");
     const loginId = logins.find(({ isThis }) => isThis)?.id;
     await this.client.execute({ case: "endLogin", value: { loginId } }, "done");

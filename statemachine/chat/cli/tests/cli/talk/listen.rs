@@ -105,7 +105,8 @@ fn logout_sends_the_marks_that_a_killed_listen_has_deferred() {
     listen.signal(Signal::KILL);
     listen.child.wait().unwrap();
     alice.run(0, &["logout"]);
-    assert!(server.unread("alice") <= 1, "only the mark of the last message may be unsaved");
+    let unread = Vec::from_iter(server.history("alice").into_iter().filter(|message| message.unread));
+    assert!(unread.iter().all(|message| message.text == "third"), "only the last mark may be unsaved: {unread:?}");
 }
 
 #[test]
