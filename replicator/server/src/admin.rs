@@ -419,10 +419,12 @@ impl AdminService for AdminApi {
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let Node { images, requests, .. } = &*self.node;
         let change = OperatorChange::begin(&self.node, call(&request, ChangeList::Snapshots, "save a snapshot")).await;
-        let pb::SaveSnapshotRequest { newest, oldest, latest_log_index, latest_time_us } = request.into_inner();
+        let pb::SaveSnapshotRequest { newest, oldest, latest_log_index, latest_time_us, temporary } =
+            request.into_inner();
         let is_old_enough =
             |index: LogIndex, time_us| Some(index.0) <= latest_log_index || Some(time_us) <= latest_time_us;
         let saved = match oldest {
+            _ if temporary => images.save_temporary(requests, self.node.config().mode).await,
             true => images.save_older(requests, self.node.config().mode, is_old_enough).await,
             false => images.save(requests, self.node.config().mode, newest).await,
         };

@@ -67,6 +67,26 @@ fn shop_is_imported_and_exported_live_from_a_backup_and_as_of_a_time() {
 }
 
 #[test]
+fn export_after_a_long_log_begins_at_a_temporary_image_and_keeps_the_history() {
+    scenario(async |s| {
+        let cluster = s.cluster(1, &module("tally")).await?;
+        let add = r#"{"add": {"name": "visits", "amount": 1}}"#;
+        let call = ["call", "--stdin", "--window", "256", "--endpoints", &cluster.endpoints()[0]];
+        run_with(&replicator(), call, &[], format!("{add}\n").repeat(2_100).as_bytes()).await?.exits(0)?;
+        let present = rows(&cluster, &[]).await?;
+        let changes = json(&cluster, &["log", "changes"]).await?.to_string();
+        ensure!(changes.contains("save a snapshot"), "no image was downloaded: {changes}");
+
+        let status = cluster.status(0).await?;
+        let files = fs::read_dir(cluster[0].data_dir.join("snapshots"))?.count();
+        ensure!((status.snapshot_log_index, files) == (0, 0), "the node has kept the image");
+        let replayed = rows(&cluster, &["--index", &status.applied_log_index.to_string()]).await?;
+        ensure!(present == replayed && json!(present).to_string().contains("2100"), "{present:?} {replayed:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn latest_requests_are_the_same_whether_or_not_they_follow_the_newest_image() {
     scenario(async |s| {
         let mut cluster = s.cluster(1, &module("shop")).await?;

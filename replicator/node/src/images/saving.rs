@@ -8,7 +8,7 @@ use std::{
 
 use replicator_machine::ModuleSource as _;
 use replicator_replication::Images as _;
-use replicator_storage::{SavedOrigin, SavedSnapshotSource, StorageError};
+use replicator_storage::{ImageData, ImageStore, SavedOrigin, SavedSnapshotSource, StorageError};
 use replicator_types::{LogIndex, Position};
 
 use super::{NodeImages, keeping_log::reserve_for_tool, outgoing::OutgoingImage, taking::TakeImageError};
@@ -40,13 +40,16 @@ impl NodeImages {
         let running = if newest && is_at_barrier { requests.replica.running()? } else { requests.running_replica()? };
         if newest {
             let position = self.newest().ok_or(TakeImageError::NoImage)?.position;
-            return Ok((self.send_existing(&running, position, mode).await?, false));
+            return Ok((
+                self.send_to_tool(&running, position, mode, move |store| store.data_file(position)).await?,
+                false,
+            ));
         }
         let deadline = requests.deadline(CATCH_UP_MAX);
         let up_to_date = requests.wait_for_consistency(ReadConsistency::Acknowledged, deadline).await.is_ok();
         let position = self.take_image_in_turn(&running).await?.position;
         let (images, saved_us) = (self.clone(), self.environment.clock.now_us());
-        let file = self.send(self.clone().source(position, mode).await?, || ());
+        let file = self.send(self.clone().source(mode, move |store| store.data_file(position)).await?, || ());
         Ok((file.when_sent(move || images.record_backup(saved_us)), up_to_date))
     }
 
@@ -68,21 +71,38 @@ impl NodeImages {
         let listed = listed.unwrap_or(Ok(Vec::new()))?;
         let old_enough = listed.iter().rfind(|image| is_old_enough(image.position().index, image.info.created_us));
         let position = old_enough.or(listed.first()).ok_or(TakeImageError::NoImage)?.position();
-        Ok((self.send_existing(&running, position, mode).await?, false))
+        Ok((self.send_to_tool(&running, position, mode, move |store| store.data_file(position)).await?, false))
     }
 
-    /// Streams the existing image at `position`. Reserves the log after it meanwhile, because the receiver may read
-    /// that next.
-    async fn send_existing(
+    /// Streams a saved snapshot of a new image that this node doesn't keep, for a tool that needs the present state.
+    /// The returned flag is always false.
+    ///
+    /// # Errors
+    /// If this node isn't a running member or is a witness, or can't take an image now.
+    pub async fn save_temporary(
+        self: &Arc<Self>,
+        requests: &Requests,
+        mode: Mode,
+    ) -> Result<(OutgoingImage, bool), TakeImageError> {
+        let running = requests.running_replica()?;
+        let data = self.take_temporary_image(&running).await?;
+        let position = data.manifest().position();
+        Ok((self.send_to_tool(&running, position, mode, |_| Ok(data)).await?, false))
+    }
+
+    /// Streams the image at `position`, whose data file `open` returns. Reserves the log after it meanwhile, because
+    /// the receiver may read that next.
+    async fn send_to_tool(
         self: &Arc<Self>,
         running: &Arc<RunningReplica>,
         position: Position,
         mode: Mode,
+        open: impl FnOnce(&ImageStore) -> Result<ImageData, StorageError> + Send + 'static,
     ) -> Result<OutgoingImage, TakeImageError> {
         let running = running.clone();
         let reserve = move || reserve_for_tool(&running, position.index);
         reserve();
-        Ok(self.send(self.clone().source(position, mode).await?, reserve))
+        Ok(self.send(self.clone().source(mode, open).await?, reserve))
     }
 
     /// Starts sending a saved snapshot. Calls `before_read` before each part of the file is read.
@@ -113,8 +133,12 @@ impl NodeImages {
         });
     }
 
-    /// Opens the image at `position` and its modules for reading.
-    async fn source(self: Arc<Self>, position: Position, mode: Mode) -> Result<SavedSnapshotSource, TakeImageError> {
+    /// Opens an image by `open`, and its modules, for reading.
+    async fn source(
+        self: Arc<Self>,
+        mode: Mode,
+        open: impl FnOnce(&ImageStore) -> Result<ImageData, StorageError> + Send + 'static,
+    ) -> Result<SavedSnapshotSource, TakeImageError> {
         let origin = SavedOrigin {
             node: self.folder.dir.meta().node.clone(),
             mode: mode.to_string(),
@@ -123,7 +147,7 @@ impl NodeImages {
         };
         let runtime = self.runtime.clone();
         let opened = runtime.spawn_blocking(move || {
-            let data = self.store.data_file(position)?;
+            let data = open(&self.store)?;
             let hash = data.manifest().info.module;
             let module = self.module_cache.module(&hash);
             let module =

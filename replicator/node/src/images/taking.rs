@@ -7,7 +7,7 @@ use std::{
 
 use replicator_machine::{Halt, ImageChecker, ImageError, ImageUnavailable};
 use replicator_replication::{Image, Images as _};
-use replicator_storage::{ImageInfo, ImageReader, StorageError};
+use replicator_storage::{ImageData, ImageInfo, ImageReader, StorageError};
 use replicator_types::{Position, is_planted};
 
 use super::{KEPT, NodeImages};
@@ -192,17 +192,8 @@ impl NodeImages {
         let _taking = self.taking.read().await;
         let began = Instant::now();
         let image = self.applier.ask(Work::Image).await.ok_or(TakeImageError::Halted)??;
-        let (position, created_us) = (image.position(), self.environment.clock.now_us());
-        let info = ImageInfo {
-            position,
-            lineage: running.envelope.lineage,
-            cluster: running.envelope.cluster,
-            module: image.module(),
-            engine: image.engine().to_owned(),
-            digest: image.digest().0.into(),
-            extra: running.strategy.group_state_at(position),
-            created_us,
-        };
+        let info = self.describe_image(&image, running);
+        let (position, created_us) = (info.position, info.created_us);
         let reserved = running.strategy.group().reserved_log().after(Instant::now());
         let images = self.clone();
         // Use a low-priority thread, so that replication and clients take precedence.
@@ -244,6 +235,36 @@ impl NodeImages {
             "took an image"
         );
         Ok(taken)
+    }
+
+    /// Takes an image that isn't stored. It replaces no older image, so none of the log is purged.
+    pub(super) async fn take_temporary_image(
+        self: &Arc<Self>,
+        running: &RunningReplica,
+    ) -> Result<ImageData, TakeImageError> {
+        let _taking = self.taking.read().await;
+        let image = self.applier.ask(Work::Image).await.ok_or(TakeImageError::Halted)??;
+        let (info, images) = (self.describe_image(&image, running), self.clone());
+        let written = run_low_priority(&*self.environment.threads, "image-write", move || {
+            let mut writer = images.store.begin(info)?;
+            image.write_to(&mut writer).map_err(|error| images.write_error(error))?;
+            writer.finish_temporary()
+        });
+        let data = written.map_err(|error| self.write_error(error))?.await.expect("writing an image doesn't panic")?;
+        if self.applier.quarantine.is_silent() { Err(TakeImageError::Quarantined) } else { Ok(data) }
+    }
+
+    fn describe_image(&self, image: &replicator_machine::Image, running: &RunningReplica) -> ImageInfo {
+        ImageInfo {
+            position: image.position(),
+            lineage: running.envelope.lineage,
+            cluster: running.envelope.cluster,
+            module: image.module(),
+            engine: image.engine().to_owned(),
+            digest: image.digest().0.into(),
+            extra: running.strategy.group_state_at(image.position()),
+            created_us: self.environment.clock.now_us(),
+        }
     }
 
     /// Reads back a new image. An image that this binary can't read must not replace the log or an older image (safety

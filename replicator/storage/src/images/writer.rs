@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    ImageInfo, ImageManifest, ImageReader, ImageStore,
+    ImageData, ImageInfo, ImageManifest, ImageReader, ImageStore,
     background_file::BackgroundFile,
     chunk::{self, CHUNK_BYTES_MAX, ChunkHeader, FileHeader, HEADER_BYTES},
 };
@@ -83,6 +83,17 @@ impl ImageWriter {
             let file = atomic_file::retry_shortage(|| File::open(path)).map_err(StorageError::io("open", path))?;
             check(ImageReader::within(path, file, 0, manifest.clone())?)
         })
+    }
+
+    /// Returns the image's data file without installing the image. The file has no name, so closing it frees its space.
+    ///
+    /// # Errors
+    /// As [`Self::finish`].
+    pub fn finish_temporary(mut self) -> Result<ImageData, StorageError> {
+        let manifest = self.finish_file().map_err(|error| self.full_or(error))?;
+        let file =
+            atomic_file::retry_shortage(|| File::open(&self.path)).map_err(StorageError::io("open", &self.path))?;
+        Ok(ImageData::within(&self.path, file, 0, manifest))
     }
 
     fn finish_after<E: From<StorageError>>(

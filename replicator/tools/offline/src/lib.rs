@@ -65,5 +65,5 @@ pub use state::{
 };
 pub use statemachine_wire::http::read_response;
 pub use tally::Tally;
-pub use visitors::{VISITOR_ADVICE, ignores_visitors};
+pub use visitors::{VISITOR_ADVICE, ignores_visitors, takes_visitors_as_users};
 pub use workflows::{ChangedRuns, StrandedRuns, WORKFLOWS_USER, has_workflows};

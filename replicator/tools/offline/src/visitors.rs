@@ -34,6 +34,13 @@ pub fn ignores_visitors(module: &[u8], interface: &str) -> bool {
     interface["admission"] == true && !uses_visitors.unwrap_or_else(|| module.windows(MARK.len()).any(|at| at == MARK))
 }
 
+/// Returns true if `interface` describes a service that was built with 0.8, for which a login secret is a user.
+#[must_use]
+pub fn takes_visitors_as_users(interface: &str) -> bool {
+    let interface: Value = serde_json::from_str(interface).unwrap_or_default();
+    interface.is_object() && interface["admission"] != true
+}
+
 /// Returns the loss of a swap to `module`, if that locks out the login secrets that were users until the entry `until`.
 /// `written` is the snapshot of the active module.
 pub(crate) fn find_lockout(
@@ -42,9 +49,7 @@ pub(crate) fn find_lockout(
     written: &ModuleState,
     (module, interface): (&[u8], &str),
 ) -> Result<Option<Loss>, OfflineError> {
-    let old: Value = serde_json::from_str(&written.interface()).unwrap_or_default();
-    let were_users = old.is_object() && old["admission"] != true;
-    let locks_out = were_users
+    let locks_out = takes_visitors_as_users(&written.interface())
         && ignores_visitors(module, interface)
         && (names_visitor(written.content()) || has_visitors_request(history, until)?);
     let what = format!("its owners have only a login secret, and would be locked out: {VISITOR_ADVICE}");

@@ -74,7 +74,7 @@ impl StateArgs {
             }
             Some(path) => Source::open(path, format)?,
             None => {
-                let reach = index.map(Reach::Index).or(at.map(Reach::Time)).unwrap_or(Reach::NewestImage);
+                let reach = index.map(Reach::Index).or(at.map(Reach::Time)).unwrap_or(Reach::Present);
                 Source::Log(Box::new(Replica::choose(cluster, self.node.as_deref()).await?.download(reach).await?))
             }
         };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use replicator_machine::keep_memory_once;
 use replicator_offline::{
     DownloadedHistory, History as _, Loss, LossKind, Losses, OfflineError, Rehearsal, StrandedRuns, rehearse,
-    rehearse_app_config,
+    rehearse_app_config, takes_visitors_as_users,
 };
 use replicator_types::{LogIndex, ModuleHash};
 use serde_json::{Value, json};
@@ -40,14 +40,16 @@ pub(super) struct LossCheck {
 /// Maximum number of retries of a failed state download.
 const RETRIES_MAX: usize = 2;
 
-/// Downloads the newest image and the log after it. After a failure, retries with another replica.
-///
-/// A fresh image would shorten the replay, but it would also make the replica purge its older history.
+/// Downloads the present state. After a failure, retries with another replica.
 async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
+    // If login secrets are users of the active module, the rehearsal also searches the recent log for their requests.
+    let interface = cluster.client()?.describe_application().await;
+    let needs_log = interface.map_or(true, |interface| takes_visitors_as_users(&interface));
+    let reach = if needs_log { Reach::NewestImage } else { Reach::Present };
     let mut failed: Vec<String> = Vec::new();
     loop {
         let replica = Replica::choose_avoiding(cluster, None, &failed).await?;
-        match replica.download(Reach::NewestImage).await {
+        match replica.download(reach).await {
             Err(_) if failed.len() < RETRIES_MAX => failed.push(replica.status.node_id.clone()),
             history => return Ok((history?, replica)),
         }

@@ -25,10 +25,16 @@ use crate::{
 /// How long to wait for a lagging replica that makes no progress. Each newly applied entry resets the timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A replay of fewer entries than this is too short to be worth a temporary image.
+const SHORT_REPLAY_ENTRIES: u64 = 2_000;
+/// How many bytes of memory an image covers in about the time that the replay of one entry takes.
+const IMAGE_BYTES_PER_ENTRY: u64 = 8 << 10;
 
 /// How far a downloaded history must reach back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
+    /// Only the present state is needed. After a long log, start at a temporary image, and otherwise at the newest.
+    Present,
     /// Start at the newest image, which minimises the download.
     NewestImage,
     /// Start early enough to rebuild the state after this entry.
@@ -78,6 +84,15 @@ impl Replica {
 
     /// Downloads the history from `reach` on, or from as early as the replica has it.
     pub(crate) async fn download(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
+        let entries = self.status.applied_log_index.saturating_sub(self.status.snapshot_log_index);
+        // The replica may be busy with another image, or lack disk space. The replay then gives the same state.
+        if reach == Reach::Present
+            && entries >= SHORT_REPLAY_ENTRIES.max(self.status.memory_bytes / IMAGE_BYTES_PER_ENTRY)
+            && let Ok(history) = self.download_from_image(reach).await
+        {
+            return Ok(history);
+        }
+        let reach = if reach == Reach::Present { Reach::NewestImage } else { reach };
         if self.status.snapshot_log_index > 0 && reach != Reach::Farthest {
             let history = self.download_from_image(reach).await?;
             let reaches = match reach {
@@ -86,7 +101,7 @@ impl Replica {
                     PointInTime::find(&history, time_us)?,
                     PointInTime::Within { .. } | PointInTime::TooLate { last_us: Some(_) }
                 ),
-                Reach::NewestImage | Reach::Farthest => true,
+                Reach::Present | Reach::NewestImage | Reach::Farthest => true,
             };
             if reaches {
                 return Ok(history);
@@ -100,9 +115,11 @@ impl Replica {
     }
 
     async fn download_from_image(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
+        let newest = matches!(reach, Reach::Present | Reach::NewestImage);
         let request = pb::SaveSnapshotRequest {
-            newest: reach == Reach::NewestImage,
-            oldest: reach != Reach::NewestImage,
+            newest,
+            oldest: !newest,
+            temporary: reach == Reach::Present,
             latest_log_index: if let Reach::Index(index) = reach { Some(index.0) } else { None },
             latest_time_us: if let Reach::Time(time_us) = reach { Some(time_us) } else { None },
         };
