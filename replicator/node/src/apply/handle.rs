@@ -39,6 +39,8 @@ pub(crate) enum Work {
     Ask { question: MachineQuestion, anyway: bool },
     /// Captures an in-memory image (snapshot) of the state machine. The caller persists the image.
     Image(oneshot::Sender<Result<Image, ImageUnavailable>>),
+    /// Like [`Work::Image`], for an image that isn't persisted, and so doesn't postpone the next periodic image.
+    TemporaryImage(oneshot::Sender<Result<Image, ImageUnavailable>>),
     /// Installs this state machine, unless the current state machine is ahead of it and hasn't been dropped.
     AdoptMachine(Box<Machine>, oneshot::Sender<()>),
     /// Drops the state machine to free memory for its replacement, and replies whether there was anything to free. With

@@ -208,6 +208,7 @@ impl ApplyLoop {
                 self.publish();
                 let _ = answer.send(image);
             }
+            Work::TemporaryImage(answer) => drop(answer.send(self.machine.image())),
             Work::AdoptMachine(machine, done) => {
                 self.adopt_machine(*machine);
                 let _ = done.send(());

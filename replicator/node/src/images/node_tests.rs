@@ -333,3 +333,17 @@ async fn damaged_image_is_kept_until_it_is_replaced() {
     images.load_initial_image(|_| ()).await.expect("the log is complete");
     assert!(images.store.list().expect("a folder").is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn temporary_image_is_not_stored_and_does_not_postpone_the_next_image() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, running, mut writes) = alone(folder.path()).await;
+    let bytes_since_image = || node.applier.state.borrow().bytes_since_image;
+    let before = bytes_since_image();
+    let write = async { tokio::task::spawn_blocking(writes.recv().await.expect("an image is written")).await };
+    let (taken, _) = tokio::join!(node.images.take_temporary_image(&running), write);
+    let data = taken.expect("no other image is being taken");
+    assert!(!data.read_at(0, 100).expect("the file is open").bytes.is_empty());
+    assert!(node.images.store.list().expect("the folder is readable").is_empty());
+    assert!(before > 0 && bytes_since_image() >= before, "{before}");
+}

@@ -166,8 +166,9 @@ impl NodeImages {
         let taking = self.runtime.spawn(async move {
             let taken = images.take_image(&running).await;
             let log_bytes = images.config.log_bytes;
-            let due_at = match taken {
+            let due_at = match &taken {
                 Ok(_) => log_bytes,
+                Err(error) if error.is_busy() => return taken, // The other image may be a temporary one.
                 Err(_) => images.applier.slow_state.borrow().bytes_since_image + log_bytes / 4,
             };
             images.due_at.store(due_at, Ordering::Relaxed);
@@ -240,17 +241,25 @@ impl NodeImages {
     /// Takes an image that isn't stored. It replaces no older image, so none of the log is purged.
     pub(super) async fn take_temporary_image(
         self: &Arc<Self>,
-        running: &RunningReplica,
+        running: &Arc<RunningReplica>,
     ) -> Result<ImageData, TakeImageError> {
+        let (images, running) = (self.clone(), running.clone());
+        // A task holds `taking` until the image is written, even if the caller is cancelled.
+        let writing = self.runtime.spawn(async move { images.write_temporary_image(&running).await });
+        writing.await.unwrap_or(Err(TakeImageError::Halted)) // Fails only when the node ends.
+    }
+
+    async fn write_temporary_image(self: &Arc<Self>, running: &RunningReplica) -> Result<ImageData, TakeImageError> {
         let _taking = self.taking.read().await;
-        let image = self.applier.ask(Work::Image).await.ok_or(TakeImageError::Halted)??;
+        let image = self.applier.ask(Work::TemporaryImage).await.ok_or(TakeImageError::Halted)??;
         let (info, images) = (self.describe_image(&image, running), self.clone());
         let written = run_low_priority(&*self.environment.threads, "image-write", move || {
             let mut writer = images.store.begin(info)?;
             image.write_to(&mut writer).map_err(|error| images.write_error(error))?;
             writer.finish_temporary()
         });
-        let data = written.map_err(|error| self.write_error(error))?.await.expect("writing an image doesn't panic")?;
+        let written = written.map_err(|error| self.write_error(error))?.await.expect("writing an image doesn't panic");
+        let data = written.map_err(|error| self.folder.stop_on_failed_fsync(error))?;
         if self.applier.quarantine.is_silent() { Err(TakeImageError::Quarantined) } else { Ok(data) }
     }
 

@@ -40,12 +40,8 @@ pub(super) struct LossCheck {
 /// Maximum number of retries of a failed state download.
 const RETRIES_MAX: usize = 2;
 
-/// Downloads the present state. After a failure, retries with another replica.
-async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica), Failure> {
-    // If login secrets are users of the active module, the rehearsal also searches the recent log for their requests.
-    let interface = cluster.client()?.describe_application().await;
-    let needs_log = interface.map_or(true, |interface| takes_visitors_as_users(&interface));
-    let reach = if needs_log { Reach::NewestImage } else { Reach::Present };
+/// Downloads the history from `reach` on. After a failure, retries with another replica.
+async fn download(cluster: &ClusterArgs, reach: Reach) -> Result<(DownloadedHistory, Replica), Failure> {
     let mut failed: Vec<String> = Vec::new();
     loop {
         let replica = Replica::choose_avoiding(cluster, None, &failed).await?;
@@ -59,7 +55,7 @@ async fn download(cluster: &ClusterArgs) -> Result<(DownloadedHistory, Replica),
 /// Downloads the cluster's state, and simulates a change of the configuration to `config` on it.
 pub(crate) async fn check_app_config(cluster: &ClusterArgs, config: &Bytes) -> Result<(Losses, StrandedRuns), Failure> {
     keep_memory_once();
-    let (history, replica) = download(cluster).await?;
+    let (history, replica) = download(cluster, Reach::Present).await?;
     replica.release_log().await;
     let until = history.committed().ok_or(OfflineError::Empty)?;
     on_machine_thread(|| {
@@ -72,7 +68,12 @@ impl LossCheck {
     /// Downloads the cluster's state within `timeout`, and simulates the swap to `module` on it.
     pub(super) async fn run(cluster: &ClusterArgs, module: Bytes, timeout: Duration) -> Result<Self, Failure> {
         keep_memory_once();
-        let downloaded = tokio::time::timeout(timeout, download(cluster));
+        let downloaded = tokio::time::timeout(timeout, async {
+            // If login secrets are users of the active module, the rehearsal searches the recent log for their requests.
+            let interface = cluster.client()?.describe_application().await;
+            let needs_log = interface.map_or(true, |interface| takes_visitors_as_users(&interface));
+            download(cluster, if needs_log { Reach::NewestImage } else { Reach::Present }).await
+        });
         let (history, replica) = downloaded.await.context("the state wasn't downloaded within --timeout")??;
         let until = history.committed().ok_or(OfflineError::Empty)?;
         let rehearsal = on_machine_thread(|| {

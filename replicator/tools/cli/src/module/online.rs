@@ -85,12 +85,13 @@ impl Replica {
     /// Downloads the history from `reach` on, or from as early as the replica has it.
     pub(crate) async fn download(&self, reach: Reach) -> Result<DownloadedHistory, Failure> {
         let entries = self.status.applied_log_index.saturating_sub(self.status.snapshot_log_index);
-        // The replica may be busy with another image, or lack disk space. The replay then gives the same state.
-        if reach == Reach::Present
-            && entries >= SHORT_REPLAY_ENTRIES.max(self.status.memory_bytes / IMAGE_BYTES_PER_ENTRY)
-            && let Ok(history) = self.download_from_image(reach).await
-        {
-            return Ok(history);
+        let is_replay_long = entries >= SHORT_REPLAY_ENTRIES.max(self.status.memory_bytes / IMAGE_BYTES_PER_ENTRY);
+        if reach == Reach::Present && is_replay_long {
+            match self.download_from_image(reach).await {
+                // The replica may be busy with another image, or lack disk space. The replay gives the same state.
+                Err(Failure::Failed(error)) if error.is::<Status>() => {}
+                history => return history,
+            }
         }
         let reach = if reach == Reach::Present { Reach::NewestImage } else { reach };
         if self.status.snapshot_log_index > 0 && reach != Reach::Farthest {
