@@ -166,9 +166,8 @@ impl NodeImages {
         let taking = self.runtime.spawn(async move {
             let taken = images.take_image(&running).await;
             let log_bytes = images.config.log_bytes;
-            let due_at = match &taken {
+            let due_at = match taken {
                 Ok(_) => log_bytes,
-                Err(error) if error.is_busy() => return taken, // The other image may be a temporary one.
                 Err(_) => images.applier.slow_state.borrow().bytes_since_image + log_bytes / 4,
             };
             images.due_at.store(due_at, Ordering::Relaxed);
