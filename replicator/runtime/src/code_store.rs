@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::perf_map::PerfMap;
 
-/// Length of the checksum that precedes the stored code, and detects corruption.
+/// Length of the checksum that precedes each stored value, and detects corruption.
 const SUM_BYTES: usize = size_of::<u128>();
 
 /// Base timeout for another process to compile a module; `LOCK_TIMEOUT_PER_BYTE` is added. The sum is several times the
@@ -31,6 +31,9 @@ pub struct Compiler {
     pub is_parallel: bool,
     /// Where compiled modules are stored.
     pub store: Option<Box<dyn CodeStore>>,
+    /// Identifies this very build of the program, by letters, digits and `-`. With it, the store also spares later
+    /// processes the check and the instrumentation of a module, whose results may differ between builds.
+    pub program: Option<String>,
     /// Where the names of compiled functions are written, for profiles.
     pub perf_map: Option<PerfMap>,
 }
@@ -69,23 +72,54 @@ impl Compiler {
         }
     }
 
+    /// Returns the compiled module and the [excess](replicator_module::load::ModuleInfo::excess) of the wasm with the
+    /// hash `original`, if [`Self::record_check`] has recorded it, and its code is still stored.
+    pub(crate) fn load_checked(&self, engine: &Engine, original: ModuleHash) -> Option<(Module, Option<String>)> {
+        let record = self.read(&self.check_key(original)?)?;
+        let (instrumented, excess) = record.split_first_chunk()?;
+        let excess = (!excess.is_empty()).then(|| String::from_utf8_lossy(excess).into_owned());
+        Some((self.load(engine, ModuleHash(*instrumented))?, excess))
+    }
+
+    /// Records that the wasm with the hash `original` has passed this program's checks, and gave `instrumented`.
+    pub(crate) fn record_check(&self, original: ModuleHash, instrumented: &[u8], excess: Option<&str>) {
+        if let Some(key) = self.check_key(original) {
+            self.write(&key, &[&hash(instrumented).0[..], excess.unwrap_or_default().as_bytes()].concat());
+        }
+    }
+
+    fn check_key(&self, original: ModuleHash) -> Option<String> {
+        Some(format!("{original}-checked-by-{}", self.program.as_ref()?))
+    }
+
     /// Returns a stored module. `code` is the hash of the instrumented module.
     fn load(&self, engine: &Engine, code: ModuleHash) -> Option<Module> {
-        let stored = self.store.as_ref()?.read(&key(engine, code))?;
-        let (sum, code) = stored.split_first_chunk::<SUM_BYTES>()?;
-        if *sum != xxh3_128(code).to_le_bytes() {
-            return None;
-        }
+        let compiled = self.read(&key(engine, code))?;
         // SAFETY: this program has written the code for this engine, as `CodeStore` guarantees.
-        unsafe { Module::deserialize(engine, code) }.ok()
+        unsafe { Module::deserialize(engine, compiled) }.ok()
     }
 
     /// Stores a compiled module.
     fn save(&self, engine: &Engine, code: ModuleHash, module: &Module) {
-        let Some(store) = &self.store else { return };
         if let Ok(compiled) = module.serialize() {
-            let sum = xxh3_128(&compiled).to_le_bytes();
-            store.write(&key(engine, code), &[&sum[..], &compiled].concat());
+            self.write(&key(engine, code), &compiled);
+        }
+    }
+
+    /// Returns what [`Self::write`] has stored under `key`, unless it is corrupt.
+    fn read(&self, key: &str) -> Option<Vec<u8>> {
+        let mut stored = self.store.as_ref()?.read(key)?;
+        let (sum, content) = stored.split_first_chunk::<SUM_BYTES>()?;
+        if *sum != xxh3_128(content).to_le_bytes() {
+            return None;
+        }
+        stored.drain(..SUM_BYTES);
+        Some(stored)
+    }
+
+    fn write(&self, key: &str, content: &[u8]) {
+        if let Some(store) = &self.store {
+            store.write(key, &[&xxh3_128(content).to_le_bytes()[..], content].concat());
         }
     }
 }
@@ -173,6 +207,26 @@ mod tests {
         let store = Contended { own: Stored::default(), other };
         let second = Compiler { store: Some(Box::new(store)), ..Compiler::default() };
         second.load_or_else(engine(), &wasm, |_| Err("it was compiled again")).unwrap();
+    }
+
+    #[test]
+    fn check_is_reused_only_by_the_same_program_and_for_the_same_wasm() {
+        let (stored, wasm) = (Stored::default(), wat::parse_str(r#"(module (func (export "run")))"#).unwrap());
+        let compiler = |program: Option<&str>| Compiler {
+            store: Some(Box::new(stored.clone())),
+            program: program.map(str::to_owned),
+            ..Compiler::default()
+        };
+        let (original, large, other) = (ModuleHash([1; 32]), ModuleHash([2; 32]), ModuleHash([3; 32]));
+        let excess = |program, hash| compiler(program).load_checked(engine(), hash).map(|(_, excess)| excess);
+        compiler(Some("a")).record_check(original, &wasm, None);
+        compiler(Some("a")).record_check(large, &wasm, Some("too large"));
+        compiler(None).record_check(other, &wasm, None);
+        assert_eq!(excess(Some("a"), original), None, "the code isn't stored yet");
+        compiler(None).load_or_else(engine(), &wasm, |wasm| Module::new(engine(), wasm)).unwrap();
+        assert_eq!(excess(Some("a"), original), Some(None));
+        assert_eq!(excess(Some("a"), large), Some(Some("too large".to_owned())));
+        assert_eq!([excess(Some("b"), original), excess(None, other), excess(Some("a"), other)], [None, None, None]);
     }
 
     #[test]

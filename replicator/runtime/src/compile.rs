@@ -66,9 +66,20 @@ fn find_or_compile(hash: ModuleHash, bytes: &[u8]) -> Result<SharedModule, Halt>
     let code = match is_cached.then(|| CACHE.code(code_hash)).flatten() {
         Some(checked_before) => checked_before,
         None => {
-            let excess = load::check_functions(bytes, &shape)?;
-            let module = load_or_compile(&instrumented(&without_data, &shape)?)?;
-            if let Some(perf_map) = &Compiler::installed().perf_map {
+            let compiler = Compiler::installed();
+            let (module, excess) = match is_cached.then(|| compiler.load_checked(engine(), code_hash)).flatten() {
+                Some(checked_by_another_process) => checked_by_another_process,
+                None => {
+                    let excess = load::check_functions(bytes, &shape)?;
+                    let instrumented = instrumented(&without_data, &shape)?;
+                    let module = load_or_compile(&instrumented)?;
+                    if is_cached {
+                        compiler.record_check(code_hash, &instrumented, excess.as_deref());
+                    }
+                    (module, excess)
+                }
+            };
+            if let Some(perf_map) = &compiler.perf_map {
                 perf_map.add(&module, &names);
             }
             Code { hash: code_hash, module, excess }

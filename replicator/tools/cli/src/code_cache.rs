@@ -27,7 +27,16 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 /// Enables the cache of compiled modules for this process, if its directory is usable. Compilation uses all cores
 /// unless `is_node`.
 pub fn install(is_node: bool) {
-    Compiler { is_parallel: !is_node, store: Some(Box::new(UserCache)), perf_map: crate::perf_map::create() }.install();
+    let (program, perf_map) = (identify_program(), crate::perf_map::create());
+    Compiler { is_parallel: !is_node, store: Some(Box::new(UserCache)), program, perf_map }.install();
+}
+
+/// Returns a name for the file that this process executes, which changes whenever the file does. None without `/proc`:
+/// the program's path may name a newer file already.
+fn identify_program() -> Option<String> {
+    let file = fs::metadata("/proc/self/exe").ok()?;
+    let version = env!("CARGO_PKG_VERSION").replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    Some(format!("{version}-{:x}-{:x}-{:x}-{:x}", file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
 }
 
 /// The current user's cache directory, opened on first use.
