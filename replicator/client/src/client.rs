@@ -290,6 +290,21 @@ impl Client {
         Ok(call(self, None, describe).await?.interface)
     }
 
+    /// Returns false if the nodes deny this client the streams that a [`Pipeline`](crate::Pipeline) needs, as they do
+    /// to anonymous callers.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] at the deadline.
+    pub async fn may_use_streams(&self) -> Result<bool> {
+        let open = |channel| async move {
+            match service(channel).execute_stream(futures::stream::empty::<pb::ExecuteStreamRequest>()).await {
+                Err(denied) if denied.code() == tonic::Code::Unauthenticated => Ok(tonic::Response::new(false)),
+                opened => opened.map(|response| response.map(|_| true)),
+            }
+        };
+        call(self, None, open).await
+    }
+
     /// Connects to the admin gRPC service of the node at `endpoint`.
     ///
     /// # Errors

@@ -183,10 +183,12 @@ pub(super) fn admit_and_count<B>(
     Ok((admitted, Some(begun)))
 }
 
-/// Counts a denied call. Logs the first denial on each connection, unless it is due to a rate limit.
+/// Counts a denied call. Logs the first denial on each connection, unless it is due to a rate limit, or of a stream
+/// that clients try before they fall back to unary calls.
 fn report_refusal<B>(origin: &ConnectionOrigin, request: &http::Request<B>, refused: &Status) {
     refusals::count_denied(refused);
-    if refused.code() != Code::ResourceExhausted && origin.is_first_refusal() {
+    let is_trial = ["/ExecuteStream", "/QueryStream"].iter().any(|method| request.uri().path().ends_with(method));
+    if refused.code() != Code::ResourceExhausted && !is_trial && origin.is_first_refusal() {
         // Omit the port, so that a caller's repeated denials are folded into one log line with a count.
         let from = origin.address.map(|from| tracing::field::display(from.ip()));
         let path = request.uri().path();

@@ -383,7 +383,8 @@ pub(crate) struct Send {
     #[arg(long, value_name = "ID", conflicts_with = "stdin")]
     pub(crate) reply_to: Option<u64>,
     /// Maximum number of lines that are sent before the first of them is acknowledged. Default: 1. Lines arrive in
-    /// order, but those after a rejected line may still arrive.
+    /// order, but those after a rejected line may still arrive. Public servers take one line at a time, unless you
+    /// have a certificate.
     #[arg(long, value_name = "N", requires = "stdin", conflicts_with = "text",
           value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(crate) window: Option<u32>,

@@ -55,9 +55,13 @@ pub(super) async fn send(global: &Global, send: Send) -> Result<()> {
     if send.stdin {
         let input = lines::read();
         let mut sender = Sender { global, to, failed: 0, sent: 0 };
-        return match send.window.unwrap_or(1) {
-            1 => sender.one_by_one(&mut account, input).await,
-            window => sender.pipelined(&mut account, input, window as usize).await,
+        let window = send.window.unwrap_or(1) as usize;
+        let client = account.session.client();
+        let is_pipelined =
+            window > 1 && client.may_use_streams().await.map_err(|error| explain(error, &account.name))?;
+        return match is_pipelined {
+            true => sender.pipelined(&mut account, input, window).await,
+            false => sender.one_by_one(&mut account, input).await,
         };
     }
     let text = send.text.join(" ");

@@ -227,6 +227,16 @@ fn command_killed_before_saving_is_not_executed_twice() {
 }
 
 #[test]
+fn window_is_ignored_by_a_caller_to_whom_the_servers_deny_streams() {
+    let server = Server::start(1);
+    let alice = User::new(&server, "alice");
+    alice.enter();
+    server.make_public();
+    alice.run_with(0, &["send", "alice", "--stdin", "--window", "32"], "one\ntwo\nthree\n");
+    assert_eq!(server.texts("alice"), ["one", "two", "three"]);
+}
+
+#[test]
 fn listen_shows_each_message_once_and_resumes() {
     let server = Server::start(2);
     let alice = User::new(&server, "alice");

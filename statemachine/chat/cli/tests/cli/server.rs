@@ -499,6 +499,9 @@ impl service::ReplicatorService for Node {
         &self,
         request: Request<Streaming<pb::ExecuteStreamRequest>>,
     ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
+        if self.state().is_public {
+            return Err(Status::unauthenticated("no certificate was shown"));
+        }
         let (mut incoming, node) = (request.into_inner(), self.clone());
         let (sender, receiver) = mpsc::channel(64);
         tokio::spawn(async move {
