@@ -66,8 +66,8 @@ fn client(interface: &Interface) -> String {
     let mut text = format!(
         "\"\"\"{} {}, as its module describes itself.\n\n{MARK}: make it again rather than change it.\n\"\"\"\n\n\
          from __future__ import annotations\n\nfrom typing import Any, Literal, NotRequired, Optional, TypedDict, cast\n\n\
-         from .replicator_http import Cluster, Events, LiveResults, RefusedError, UnansweredError\n\n\
-         __all__ = [\"RefusedError\", \"UnansweredError\", \"{service}\"]\n__version__ = {:?}\n",
+         from .replicator_http import AlreadyExecutedError, Cluster, Events, LiveResults, RefusedError, UnansweredError\n\n\
+         __all__ = [\"AlreadyExecutedError\", \"RefusedError\", \"UnansweredError\", \"{service}\"]\n__version__ = {:?}\n",
         interface.app, interface.version, interface.version
     );
     let mut others = String::new();

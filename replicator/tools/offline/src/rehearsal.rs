@@ -23,8 +23,6 @@ pub struct Rehearsal {
     pub old: (ModuleHash, String),
     /// Hash and description of the new module.
     pub new: (ModuleHash, String),
-    /// The application's configuration, which the new module has got.
-    pub app_config: Bytes,
     pub losses: Losses,
     pub stranded: StrandedRuns,
     /// Duration of the simulated swap.
@@ -68,12 +66,11 @@ pub fn rehearse(
     let kept = ModuleState::of(&mut machine, &*modules, &mut |_| {})?;
     let forced_backfills = crate::check::find_forced_backfills(&kept, &mut machine)?;
     let new = (hash, machine.stats().module_description);
-    let app_config = machine.genesis().ok_or(OfflineError::Empty)?.app_config.clone();
     let (mut losses, stranded) = assess_takeover(machine, &written, waiting, &kept)?;
     losses.list.extend(variables);
     losses.list.extend(crate::visitors::find_lockout(history, until, &written, (&module, &interface))?);
     losses.list.extend(crate::visitors::find_new_token_logins(&written.interface(), &interface));
-    Ok(Rehearsal { position, old, new, app_config, pause, forced_backfills, stranded, losses })
+    Ok(Rehearsal { position, old, new, pause, forced_backfills, stranded, losses })
 }
 
 /// Replays `history` up to `until`, and simulates a change of the configuration to `config` there. Returns the

@@ -20,7 +20,6 @@ use super::{
         LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, loss_text, losses_json, one_way_text,
         stranded_text,
     },
-    mixed_values::MixedValuesArgs,
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -54,8 +53,6 @@ pub struct ActivateArgs {
     /// The module that must currently be active. Default: any
     #[arg(long, value_name = "HASH")]
     expected: Option<String>,
-    #[command(flatten)]
-    mixed_values: MixedValuesArgs,
     #[command(flatten)]
     common: SwitchArgs,
 }
@@ -141,18 +138,11 @@ impl SwitchArgs {
         Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
     }
 
-    async fn print_dry_run(
-        &self,
-        nodes: &Nodes,
-        incoming: Incoming<'_>,
-        expected: &Bytes,
-        mixed_values: MixedValuesArgs,
-    ) -> Result<(), Failure> {
+    async fn print_dry_run(&self, nodes: &Nodes, incoming: Incoming<'_>, expected: &Bytes) -> Result<(), Failure> {
         let nothing = "nothing would be activated: the module is missing or active already, or --expected names one that \
                        isn't active; see `replicator module list`";
         let check = self.rehearse(nodes, incoming, expected).await?.context(nothing)?;
         check.replica.release_log().await;
-        mixed_values.check(&check.module, &check.rehearsal.app_config, self.cluster.format())?;
         self.check_pause(&check)?;
         one_way_text(&check.rehearsal).iter().for_each(|text| output::print_remark(self.cluster.format(), text));
         check.print(&self.cluster)?;
@@ -221,7 +211,6 @@ impl SwitchArgs {
         nodes: &Nodes,
         incoming: Incoming<'_>,
         expected: &Bytes,
-        mixed_values: MixedValuesArgs,
     ) -> Result<Option<LossCheck>, Failure> {
         if self.skip_check {
             let loss = "with --skip-check, data may be lost, and the state from before isn't saved";
@@ -229,11 +218,10 @@ impl SwitchArgs {
             return Ok(None);
         }
         let rehearsed = self.rehearse(nodes, incoming, expected).await;
-        if let Ok(Some(check)) = &rehearsed {
-            mixed_values.check(&check.module, &check.rehearsal.app_config, self.cluster.format())?;
-            self.check_runs(check)?;
-            self.check_pause(check)?;
-        }
+        rehearsed
+            .iter()
+            .flatten()
+            .try_for_each(|check| self.check_runs(check).and_then(|()| self.check_pause(check)))?;
         let (loss, check) = match rehearsed {
             Err(failure) if self.max_pause.is_some() => return Err(failure),
             Ok(Some(check)) => {
@@ -319,7 +307,7 @@ async fn expected_active_module(cluster: &Nodes, given: Option<&str>) -> anyhow:
     }
 }
 
-pub async fn run(ActivateArgs { module, expected: given, mixed_values, common }: ActivateArgs) -> Result<(), Failure> {
+pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs) -> Result<(), Failure> {
     let (cluster, file) = (common.nodes()?, Path::new(&module));
     let (hash, bytes) = if whole_hash(&module).is_some() || !(file.is_file() || module.contains(['/', '.'])) {
         (cluster.find_hash(&module).await?, None)
@@ -330,9 +318,9 @@ pub async fn run(ActivateArgs { module, expected: given, mixed_values, common }:
     let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);
     let expected = expected_active_module(&cluster, given.as_deref()).await?;
     if common.dry_run {
-        return common.print_dry_run(&cluster, incoming, &expected, mixed_values).await;
+        return common.print_dry_run(&cluster, incoming, &expected).await;
     }
-    let check = common.accept_losses(&cluster, incoming, &expected, mixed_values).await?;
+    let check = common.accept_losses(&cluster, incoming, &expected).await?;
     let cluster = cluster.renew(common.timeout);
     let done = match bytes {
         // Check `--expected` before the upload: reactivating the expected module is a no-op, but fails if another is
@@ -372,12 +360,10 @@ pub async fn activate_module(
 pub async fn roll_back(RollbackArgs { expected, common }: RollbackArgs) -> Result<(), Failure> {
     let cluster = common.nodes()?;
     let expected = expected_active_module(&cluster, expected.as_deref()).await?;
-    // The previous module was accepted when it was activated.
-    let mixed_values = MixedValuesArgs { allow_mixed_values: true };
     if common.dry_run {
-        return common.print_dry_run(&cluster, Incoming::Previous, &expected, mixed_values).await;
+        return common.print_dry_run(&cluster, Incoming::Previous, &expected).await;
     }
-    let check = common.accept_losses(&cluster, Incoming::Previous, &expected, mixed_values).await?;
+    let check = common.accept_losses(&cluster, Incoming::Previous, &expected).await?;
     let (cluster, order) = (cluster.renew(common.timeout), pb::RollbackModuleRequest { expected_sha256: expected });
     let roll_back = async |mut admin: Admin| admin.rollback_module(cluster.within(SWAP_TIMEOUT, order.clone())).await;
     let done = cluster.change(roll_back).await?.into_inner();

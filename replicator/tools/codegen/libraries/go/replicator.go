@@ -70,6 +70,10 @@ func (unanswered *UnansweredError) Error() string {
 	return "no node has answered in time: " + unanswered.Why
 }
 
+// ErrAlreadyExecuted means that a call with this key has succeeded, but its result isn't available, for example after a
+// logout. Its text is how the node's answer begins.
+var ErrAlreadyExecuted = errors.New("a call with this idempotency key was executed already")
+
 // Cluster is a client of a cluster. Every node can handle every call.
 type Cluster struct {
 	// Endpoints are client addresses of nodes, such as 127.0.0.1:7101 or https://n1.example.org:7101.
@@ -192,6 +196,9 @@ func resultOf(answer map[string]json.RawMessage, path string, result any) error 
 	}
 	if reason, refused := answer["error"]; refused {
 		return &RefusedError{reason}
+	}
+	if invalid, spent := strings.Trim(string(answer["invalid"]), `"`), ErrAlreadyExecuted.Error(); strings.HasPrefix(invalid, spent) {
+		return fmt.Errorf("%s: %w%s", path, ErrAlreadyExecuted, invalid[len(spent):])
 	}
 	why := append(answer["invalid"], answer["failed"]...)
 	if len(why) == 0 { // it isn't a node's answer

@@ -2,6 +2,8 @@ package replicator
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -96,4 +98,16 @@ func TestStreamOfSilentNodeCounts(t *testing.T) {
 		t.Fatal(events, err)
 	}
 	events.Close()
+}
+
+func TestUsedKeyHasAnErrorOfItsOwn(t *testing.T) {
+	for why, expected := range map[string]bool{
+		`"a call with this idempotency key was executed already, and its answer is no longer stored"`: true,
+		`"which method?"`: false,
+	} {
+		err := resultOf(map[string]json.RawMessage{"invalid": []byte(why)}, "call/pay", nil)
+		if err == nil || errors.Is(err, ErrAlreadyExecuted) != expected {
+			t.Errorf("%s: %v", why, err)
+		}
+	}
 }

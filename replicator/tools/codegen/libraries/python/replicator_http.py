@@ -48,6 +48,7 @@ PAUSE_SECONDS_MAX = 10  # maximum delay between attempts to continue a stream
 RETRY_AFTER_SECONDS_MAX = 60  # the longest pause that a node or proxy can ask for
 AUTOMATIC_KEY_SECONDS = 120  # how long an automatic key is sent: the cluster may forget it after five minutes
 OUTDATED_KEY = "an automatic key can be repeated for only two minutes, so give such calls a key of your own"
+KEY_SPENT = "a call with this idempotency key was executed already"  # how the answer for AlreadyExecutedError begins
 NO_ANSWER = (429, 502, 503, 504)  # HTTP statuses after which another node or a later attempt may succeed
 
 
@@ -69,6 +70,10 @@ class UnansweredError(Exception):
     def __init__(self, key: str, why: str) -> None:
         super().__init__(f"no node has answered in time: {why}")
         self.key = key
+
+
+class AlreadyExecutedError(ValueError):
+    """A call with this key has succeeded, but its result isn't available, for example after a logout."""
 
 
 def _automatic_key(deadline: float) -> str:
@@ -512,6 +517,8 @@ def _result(answer: dict[str, Any]) -> Any:
         return answer["ok"]
     if "error" in answer:
         raise RefusedError(answer["error"])
+    if str(answer.get("invalid")).startswith(KEY_SPENT):
+        raise AlreadyExecutedError(answer["invalid"])
     raise ValueError(json.dumps(answer))
 
 

@@ -77,6 +77,14 @@ pub enum Error<E> {
     Invalid(String),
 }
 
+impl<E> Error<E> {
+    /// Whether a call with this key has succeeded, but its result isn't available, for example after a logout.
+    pub fn is_already_executed(&self) -> bool {
+        const KEY_SPENT: &str = r#"{"invalid":"a call with this idempotency key was executed already"#;
+        matches!(self, Self::Invalid(answer) if answer.starts_with(KEY_SPENT))
+    }
+}
+
 impl<E: fmt::Debug> fmt::Display for Error<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

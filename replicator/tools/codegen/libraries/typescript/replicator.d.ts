@@ -23,6 +23,9 @@ export declare class Unanswered extends Error {
   readonly key: string;
 }
 
+/** A call with this key has succeeded, but its result isn't available, for example after a logout. Don't repeat it. */
+export declare class AlreadyExecuted extends Error {}
+
 export interface Options {
   /** A bearer token, if the nodes require one. `replicator certificates token` creates it. */
   token?: string;

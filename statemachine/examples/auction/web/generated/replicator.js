@@ -40,6 +40,13 @@ export class Unanswered extends Error {
   }
 }
 
+/** A call with this key has succeeded, but its result isn't available, for example after a logout. Don't repeat it. */
+export class AlreadyExecuted extends Error {
+  name = "AlreadyExecuted";
+}
+
+/** The beginning of `invalid` in the answer that stands for `AlreadyExecuted`. */
+const KEY_SPENT = "a call with this idempotency key was executed already";
 /** Pause before a request is sent to the next node. */
 const PAUSE_MS = 50;
 /** HTTP statuses after which another node or a later attempt may succeed. */
@@ -315,5 +322,6 @@ async function race(endpoints, path, request, { key, end, signal }) {
 function valueOf(/** @type {any} */ answer) {
   if ("ok" in answer) return answer.ok;
   if ("error" in answer) throw new Refused(answer.error);
+  if (String(answer.invalid).startsWith(KEY_SPENT)) throw new AlreadyExecuted(answer.invalid);
   throw new Error(answer.invalid ?? answer.failed?.message ?? stringify(answer));
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { Cluster, Refused, Unanswered } from "../replicator.js";
+import { AlreadyExecuted, Cluster, Refused, Unanswered } from "../replicator.js";
 import { answerWith, openResponse, settle } from "./nodes.js";
 
 const cluster = new Cluster("n1,n2");
@@ -22,6 +22,13 @@ test("call that takes long is not sent again while the node sends heartbeats", a
   assert.equal(await answer, 5);
   assert.equal(position, "7/12/0");
   assert.equal(requests.length, 1);
+});
+
+test("call whose key was used already has an error of its own", async (t) => {
+  const answers = ["a call with this idempotency key was executed already: yours before a logout", "which method?"];
+  answerWith(t, () => Response.json({ invalid: answers.shift() }, { status: 409 }));
+  await assert.rejects(cluster.call("pay", {}), AlreadyExecuted);
+  await assert.rejects(cluster.call("pay", {}), { name: "Error" });
 });
 
 test("late answer has the status that is in it", async (t) => {
