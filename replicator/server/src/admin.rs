@@ -418,7 +418,8 @@ impl AdminService for AdminApi {
         request: Request<pb::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let Node { images, requests, .. } = &*self.node;
-        let change = OperatorChange::begin(&self.node, call(&request, ChangeList::Snapshots, "save a snapshot")).await;
+        let what = if request.get_ref().temporary { "download the present state" } else { "save a snapshot" };
+        let change = OperatorChange::begin(&self.node, call(&request, ChangeList::Snapshots, what)).await;
         let pb::SaveSnapshotRequest { newest, oldest, latest_log_index, latest_time_us, temporary } =
             request.into_inner();
         let is_old_enough =

@@ -75,7 +75,7 @@ fn export_after_a_long_log_begins_at_a_temporary_image_and_keeps_the_history() {
         run_with(&replicator(), call, &[], format!("{add}\n").repeat(2_100).as_bytes()).await?.exits(0)?;
         let present = rows(&cluster, &[]).await?;
         let changes = json(&cluster, &["log", "changes"]).await?.to_string();
-        ensure!(changes.contains(r#":"save a snapshot""#), "no image was downloaded: {changes}");
+        ensure!(changes.contains(r#":"download the present state""#), "no image was downloaded: {changes}");
 
         let status = cluster.status(0).await?;
         let files = fs::read_dir(cluster[0].data_dir.join("snapshots"))?.count();

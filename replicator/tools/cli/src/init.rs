@@ -176,7 +176,7 @@ pub async fn run(args: InitArgs) -> Result<(), Failure> {
     if client.endpoints().len() < args.cluster.endpoints().count() {
         return Err(anyhow!("two of the endpoints are the same: name each node once").into());
     }
-    args.mixed_values.check(&module, &app_config, format)?;
+    args.mixed_values.check(&module, async || Ok(app_config.clone()), format).await?;
     let (made, description) = make_cluster(&client, module, app_config, args.limits.into(), &tell).await?;
     let (cluster, module) = (output::hex(&made.cluster_id), output::hex(&made.module_sha256));
     let nodes: Vec<&str> = made.members.iter().map(|member| member.node_id.as_str()).collect();

@@ -76,7 +76,9 @@ fn module_that_mixes_times_enters_no_cluster_by_default() {
         cluster.init(Path::new(&wrong), &["--allow-mixed-values"]).await?;
         let hash = app.run("module build -o json").await?.exits(0)?.json()?["sha256"].clone();
         cluster.replicator(&["module", "activate", &right]).await?.exits(0)?;
-        for arguments in [&[&wrong, "--yes"][..], &[&wrong, "--dry-run"], &[hash.as_str().unwrap_or_default()]] {
+        for arguments in
+            [&[&wrong, "--yes", "--skip-check"][..], &[&wrong, "--dry-run"], &[hash.as_str().unwrap_or_default()]]
+        {
             let command = [&["module", "activate"], arguments].concat();
             cluster.replicator(&command).await?.exits(1)?.complains_of(&WORDS)?;
         }

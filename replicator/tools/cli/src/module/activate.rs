@@ -13,13 +13,14 @@ use replicator_offline::{Loss, OfflineError, Rehearsal, has_workflows};
 use replicator_proto::replicator::v1 as pb;
 use replicator_types::LogIndex;
 use serde_json::Value;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{
     losses::{
         LossCheck, VERSION_ADVICE, announce_pause, changed_past_text, loss_text, losses_json, one_way_text,
         stranded_text,
     },
+    mixed_values::MixedValuesArgs,
     nodes::{Admin, Nodes, is_transient, short, whole_hash},
     quoted, store, upload,
 };
@@ -53,6 +54,8 @@ pub struct ActivateArgs {
     /// The module that must currently be active. Default: any
     #[arg(long, value_name = "HASH")]
     expected: Option<String>,
+    #[command(flatten)]
+    mixed_values: MixedValuesArgs,
     #[command(flatten)]
     common: SwitchArgs,
 }
@@ -99,10 +102,31 @@ struct SwitchArgs {
 }
 
 /// The module that is to be activated.
+#[derive(Clone, Copy)]
 enum Incoming<'a> {
     File(&'a Bytes),
     Stored(&'a Bytes),
     Previous,
+}
+
+impl Incoming<'_> {
+    /// Returns the module's bytes. None if the swap would be a no-op, or if the cluster would reject it because the
+    /// module is missing or `expected` isn't active.
+    async fn load(self, nodes: &Nodes, expected: &Bytes) -> anyhow::Result<Option<Bytes>> {
+        let modules = nodes.list().await?;
+        let stored = modules.iter().find(|module| match self {
+            Self::Stored(hash) => module.sha256 == hash,
+            Self::Previous => module.previous,
+            Self::File(_) => false,
+        });
+        let module = match (self, stored.filter(|stored| stored.bytes > 0)) {
+            (Self::File(module), _) => module.clone(),
+            (_, Some(stored)) => store::fetch_from_any(nodes, &stored.sha256).await?,
+            (_, None) => return Ok(None),
+        };
+        let is_expected_active = modules.iter().any(|module| module.active && module.sha256 == expected);
+        Ok((is_expected_active && upload::hash(&module) != expected).then_some(module))
+    }
 }
 
 impl SwitchArgs {
@@ -111,30 +135,14 @@ impl SwitchArgs {
         Ok(Nodes::new(self.cluster.client()?, self.timeout).waiting_for_swaps(self.cluster.format()))
     }
 
-    /// Simulates locally the swap from the module `expected` to `incoming`. None if the swap would be a no-op, or if
-    /// the cluster would reject it because a module is missing or `expected` isn't active.
+    /// Simulates locally the swap from the module `expected` to `incoming`. None if there would be no swap.
     async fn rehearse(
         &self,
         nodes: &Nodes,
         incoming: Incoming<'_>,
         expected: &Bytes,
     ) -> Result<Option<LossCheck>, Failure> {
-        let nodes = nodes.renew(self.timeout);
-        let modules = nodes.list().await?;
-        let stored = modules.iter().find(|module| match incoming {
-            Incoming::Stored(hash) => module.sha256 == hash,
-            Incoming::Previous => module.previous,
-            Incoming::File(_) => false,
-        });
-        let module = match (incoming, stored.filter(|stored| stored.bytes > 0)) {
-            (Incoming::File(module), _) => module.clone(),
-            (_, Some(stored)) => store::fetch_from_any(&nodes, &stored.sha256).await?,
-            (_, None) => return Ok(None),
-        };
-        if upload::hash(&module) == expected || !modules.iter().any(|module| module.active && module.sha256 == expected)
-        {
-            return Ok(None);
-        }
+        let Some(module) = incoming.load(&nodes.renew(self.timeout), expected).await? else { return Ok(None) };
         Ok(Some(LossCheck::run(&self.cluster, module, self.timeout).await?))
     }
 
@@ -307,7 +315,7 @@ async fn expected_active_module(cluster: &Nodes, given: Option<&str>) -> anyhow:
     }
 }
 
-pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs) -> Result<(), Failure> {
+pub async fn run(ActivateArgs { module, expected: given, mixed_values, common }: ActivateArgs) -> Result<(), Failure> {
     let (cluster, file) = (common.nodes()?, Path::new(&module));
     let (hash, bytes) = if whole_hash(&module).is_some() || !(file.is_file() || module.contains(['/', '.'])) {
         (cluster.find_hash(&module).await?, None)
@@ -317,6 +325,12 @@ pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs)
     };
     let incoming = bytes.as_ref().map_or(Incoming::Stored(&hash), Incoming::File);
     let expected = expected_active_module(&cluster, given.as_deref()).await?;
+    let loaded = incoming.load(&cluster.renew(common.timeout), &expected).await?;
+    if let Some(module) = &loaded {
+        let config = async || fetch_app_config(&cluster.renew(common.timeout)).await;
+        mixed_values.check(module, config, common.cluster.format()).await?;
+    }
+    let incoming = loaded.as_ref().map_or(incoming, Incoming::File);
     if common.dry_run {
         return common.print_dry_run(&cluster, incoming, &expected).await;
     }
@@ -332,6 +346,15 @@ pub async fn run(ActivateArgs { module, expected: given, common }: ActivateArgs)
         _ => activate_module(&cluster, &hash, &expected).await?,
     };
     common.conclude(done, cluster.has_retried() && hash != expected, check).await
+}
+
+/// Returns the application's configuration. It is empty if a node of 0.8 responds, which can't tell it.
+async fn fetch_app_config(nodes: &Nodes) -> anyhow::Result<Bytes> {
+    let get = async |mut admin: Admin| match admin.get_app_config(pb::GetAppConfigRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Bytes::new()),
+        response => Ok(response?.into_inner().app_config),
+    };
+    nodes.call(get).await
 }
 
 /// Extends the error of a rejected activation with a hint that the module stays uploaded, and how to delete it.

@@ -32,8 +32,6 @@ use crate::{
 pub(super) struct LossCheck {
     pub(super) replica: Replica,
     history: DownloadedHistory,
-    /// The new module.
-    pub(super) module: Bytes,
     pub(super) rehearsal: Rehearsal,
 }
 
@@ -78,9 +76,9 @@ impl LossCheck {
         let until = history.committed().ok_or(OfflineError::Empty)?;
         let rehearsal = on_machine_thread(|| {
             let bar = output::bar("looking for losses", until.0 + 1, output::ENTRIES);
-            Ok(rehearse(&history, module.clone(), until, &mut |at| bar.set_position(at.0))?)
+            Ok(rehearse(&history, module, until, &mut |at| bar.set_position(at.0))?)
         })?;
-        Ok(Self { replica, history, module, rehearsal })
+        Ok(Self { replica, history, rehearsal })
     }
 
     /// Prints the result of a dry run.

@@ -1,9 +1,11 @@
 //! Keeps a module out of a cluster if its SQL compares times or decimals wrongly.
 
+use std::time::Duration;
+
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
-use replicator_offline::check::find_mixed_values;
+use replicator_offline::check::MixedValuesCheck;
 
 use crate::{
     Failure,
@@ -15,16 +17,27 @@ use crate::{
 pub(crate) struct MixedValuesArgs {
     /// Go on although `module check` finds a statement that compares times or decimals wrongly
     #[arg(long)]
-    pub(super) allow_mixed_values: bool,
+    allow_mixed_values: bool,
 }
 
 impl MixedValuesArgs {
-    /// Fails if `module`, started with `config`, has a statement that mixes forms of times, or orders decimals as text.
-    pub(crate) fn check(self, module: &Bytes, config: &Bytes, format: Format) -> Result<(), Failure> {
+    /// Fails if `module` has a statement that mixes forms of times, or orders decimals as text. Calls `config` for the
+    /// application's configuration only if the module has tables.
+    pub(crate) async fn check(
+        self,
+        module: &Bytes,
+        config: impl AsyncFnOnce() -> anyhow::Result<Bytes>,
+        format: Format,
+    ) -> Result<(), Failure> {
         if self.allow_mixed_values {
             return Ok(());
         }
-        let found = on_machine_thread(|| Ok(find_mixed_values(module, config)))?;
+        let spinner = output::bar("checking the module", 0, "{prefix} {spinner}");
+        spinner.enable_steady_tick(Duration::from_millis(100));
+        let Some(check) = on_machine_thread(|| Ok(MixedValuesCheck::of(module)))? else { return Ok(()) };
+        let config = config().await?;
+        let found = on_machine_thread(|| Ok(check.run(&config)))?;
+        drop(spinner);
         // A module may fail to begin here and still suit the cluster, whose limits and state differ.
         let mistakes = found.unwrap_or_else(|error| {
             output::print_remark(format, &format!("can't look for wrong comparisons of times and decimals: {error}"));

@@ -40,22 +40,33 @@ impl fmt::Display for MixedValues {
     }
 }
 
-/// Runs `module` with `config` and generated requests, and returns the statements that a full check would reject for
-/// their values. Finds none in a module that can't be loaded, which no cluster takes.
-///
-/// # Errors
-/// If the module doesn't begin with `config` and the default limits, or its analysis fails.
-pub fn find_mixed_values(module: &Bytes, config: &Bytes) -> Result<Vec<MixedValues>, OfflineError> {
-    let interface = precompile(module).and_then(|compiled| compiled.interface()).unwrap_or_default();
-    if !has_tables(&interface) {
-        return Ok(Vec::new());
+/// The part of a module's check that looks for [`MixedValues`].
+pub struct MixedValuesCheck<'m> {
+    module: &'m Bytes,
+    interface: String,
+}
+
+impl<'m> MixedValuesCheck<'m> {
+    /// Compiles `module`. None if it has no tables, or can't be loaded, in which case no cluster takes it.
+    #[must_use]
+    pub fn of(module: &'m Bytes) -> Option<Self> {
+        let interface = precompile(module).and_then(|compiled| compiled.interface()).ok()?;
+        has_tables(&interface).then_some(Self { module, interface })
     }
-    let mut generator = LogGenerator::begin(module, config)?;
-    if !start_recording(&mut generator.machine)? {
-        return Ok(Vec::new());
+
+    /// Runs the module with `config` and generated requests, and returns the statements that a full check would reject
+    /// for their values.
+    ///
+    /// # Errors
+    /// If the module doesn't begin with `config` and the default limits, or its analysis fails.
+    pub fn run(&self, config: &Bytes) -> Result<Vec<MixedValues>, OfflineError> {
+        let mut generator = LogGenerator::begin(self.module, config)?;
+        if !start_recording(&mut generator.machine)? {
+            return Ok(Vec::new());
+        }
+        generator.send_requests(self.module, &self.interface, GENERATED_REQUESTS, &[])?;
+        send_forms_call(&mut generator.machine)?.map_err(OfflineError::Analysis)
     }
-    generator.send_requests(module, &interface, GENERATED_REQUESTS, &[])?;
-    send_forms_call(&mut generator.machine)?.map_err(OfflineError::Analysis)
 }
 
 /// Adds the statements with mixed values to `report`. The recording modifies the module's memory, so it has a separate

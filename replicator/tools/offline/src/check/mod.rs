@@ -33,7 +33,7 @@ use replicator_types::User;
 use crate::{CostliestCall, History, OfflineError, Progress};
 
 pub use self::{
-    mixed_values::{MixedValues, find_mixed_values},
+    mixed_values::{MixedValues, MixedValuesCheck},
     tables::{LONG_SQL_OPERATOR, SQL_OPERATOR, STEP_ROWS},
 };
 pub(crate) use self::{
