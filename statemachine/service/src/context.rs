@@ -239,13 +239,13 @@ impl<'a> Context<'a> {
         Ok(self.keyed.is_none())
     }
 
-    /// Like [`Self::replay`], for a call of `method`. Also rejects a retry that comes after a login or a logout.
-    pub(crate) fn replay_method(&mut self, key: &str, method: &str, call: &[u8]) -> Result<bool, KeyError> {
+    /// Like [`Self::replay`], for the call of a method. Also rejects a retry that comes after a login or a logout.
+    pub(crate) fn replay_method(&mut self, key: &str, call: &[u8]) -> Result<bool, KeyError> {
         let login = self.login();
         let is_replayed = self.replay(key, login.as_ref(), None, call)?;
         if let (Some(keyed), Some(stored)) = (self.keyed.take(), self.stored_answers()) {
             let sender = Sender { login: login.as_ref(), user: self.user.as_ref(), scope: None };
-            self.keyed = Some(stored.mark_method(keyed, key, method, sender, self.entry.time_us)?);
+            self.keyed = Some(stored.mark_caller(keyed, key, sender, self.entry.time_us)?);
         }
         Ok(is_replayed)
     }

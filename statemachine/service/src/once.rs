@@ -2,9 +2,9 @@
 //!
 //! Each user has a separate key namespace, and all anonymous callers share one. A key is never forgotten early: if its
 //! response is evicted for lack of space, the key stays among the [`SpentKeys`], and a retry is rejected. If those are
-//! full too, calls with new keys are rejected. [`methods`] covers a retry after a login or a logout.
+//! full too, calls with new keys are rejected. [`callers`] covers a retry after a login or a logout.
 
-mod methods;
+mod callers;
 mod ring;
 mod saving;
 mod spent;
@@ -97,7 +97,7 @@ pub(crate) enum KeyError {
     Reused(String),
     /// The call was executed, and its response was evicted.
     Spent,
-    /// The key was used for this method before a login or a logout, or by somebody else.
+    /// The same call was made with this key before a login or a logout, or by somebody else.
     OtherCaller,
     /// There is no capacity for a new key.
     Full,

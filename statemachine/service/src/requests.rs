@@ -126,11 +126,11 @@ impl<'de, S: Service> Visitor<'de> for Call<'_, '_, '_, '_, S> {
             if self.cx.format != Format::Json {
                 return Err(A::Error::custom("answers are kept as JSON alone"));
             }
-            Name(method) = map.next_key()?.ok_or_else(|| A::Error::custom("which method?"))?;
-            if self.cx.replay_method(&key, &method, self.request).map_err(A::Error::custom)? {
-                map.next_value::<IgnoredAny>()?;
+            if self.cx.replay_method(&key, self.request).map_err(A::Error::custom)? {
+                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
                 return Ok(());
             }
+            Name(method) = map.next_key()?.ok_or_else(|| A::Error::custom("which method?"))?;
         }
         self.make(&method, &mut map)?;
         match map.next_key::<IgnoredAny>()? {

@@ -210,6 +210,8 @@ fn nodes_tell_browsers_and_logins_apart() {
                 ensure!(answer.status == 409 && answer.body["invalid"].is_string(), "{}", answer.body);
             }
         }
+        let other = eve.ask(&cluster, 0, "POST /v1/call/add", &key, r#"{"name": "orders", "amount": 7}"#).await?;
+        ensure!(other.body == json!({ "ok": 10 }), "another call is no retry: {}", other.body);
         let without_page = [format!("host: {}", cluster[0].client_address), ann.cookie_header()];
         let stream = TcpStream::connect(&cluster[0].client_address).await?;
         let refused = send(stream, "POST /v1/call/add", &without_page, order).await?;

@@ -107,13 +107,13 @@ fn key_of_an_account_holds_for_its_logins_and_for_nobody_else() {
 fn call_method(
     once: &mut StoredAnswers,
     sender: Sender<'_>,
-    (method, key): (&str, &str),
+    (request, key): (&str, &str),
     now_us: i64,
 ) -> Result<String, KeyError> {
-    match once.begin(key, sender, method.as_bytes(), now_us)? {
+    match once.begin(key, sender, request.as_bytes(), now_us)? {
         Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
         Err(keyed) => {
-            let keyed = once.mark_method(keyed, key, method, sender, now_us)?;
+            let keyed = once.mark_caller(keyed, key, sender, now_us)?;
             once.end(Some(keyed), now_us.to_string().as_bytes(), now_us, SEED);
             Ok(now_us.to_string())
         }
@@ -149,12 +149,12 @@ fn retry_of_a_method_after_a_login_or_logout_is_never_executed() {
 }
 
 #[test]
-fn mark_of_a_method_holds_for_that_method_and_for_a_day() {
+fn mark_holds_only_for_the_same_request_and_for_a_day() {
     let ann = User::from("certificate:shop#ann");
     let (guest, ann) = (Sender::default(), Sender { login: Some(&ann), user: Some(&ann), scope: None });
     let mut once = StoredAnswers::default();
-    call_method(&mut once, guest, ("greet", "a"), 1).unwrap();
-    assert_eq!(call_method(&mut once, ann, ("pay", "a"), 2).as_deref(), Ok("2"));
+    call_method(&mut once, guest, ("buy a hat", "a"), 1).unwrap();
+    assert_eq!(call_method(&mut once, ann, ("buy shoes", "a"), 2).as_deref(), Ok("2"));
 
     call_method(&mut once, guest, ("buy", "b"), 3).unwrap();
     let long = vec![b'x'; BYTES_MAX];

@@ -1,9 +1,9 @@
 //! Recognises the retry of a method's call whose caller has logged in or out since the first attempt.
 //!
 //! Such a retry comes from another key namespace, so it finds no stored response, and nothing proves that its caller is
-//! the same person. It is rejected: each call leaves a *mark*, a record without a response, with its key, its method and
-//! the [`CallerKind`]. Two callers of the same kind don't conflict. A refused call leaves no mark, so strangers can't use
-//! up the keys of a method that refuses them.
+//! the same person. It is rejected: each call leaves a *mark*, a record without a response, with the hash of its request
+//! and the [`CallerKind`]. The request includes the key, so only the very same call conflicts, and only if its caller is
+//! of another kind.
 
 use super::{KeyError, KeyKind, Keyed, OwnedKey, Sender, StoredAnswers, USER_SEPARATOR};
 
@@ -27,41 +27,41 @@ impl CallerKind {
         }
     }
 
-    /// Returns the stored key of a mark, such as `by-user:buy\0order-17`. Snapshots depend on this format.
-    fn mark(self, method: &str, key: &str) -> OwnedKey {
+    /// Returns the stored key of a mark, such as `by-user:HASH\0order-17`. Snapshots depend on this format.
+    fn mark(self, request_hash: &str, key: &str) -> OwnedKey {
         let prefix = match self {
             Self::Anonymous => "by-anybody:",
             Self::Visitor => "by-visitor:",
             Self::User => "by-user:",
         };
-        let bytes = [prefix.as_bytes(), method.as_bytes(), &[USER_SEPARATOR], key.as_bytes()].concat();
+        let bytes = [prefix.as_bytes(), request_hash.as_bytes(), &[USER_SEPARATOR], key.as_bytes()].concat();
         OwnedKey { bytes, is_vouched: self == Self::User }
     }
 }
 
 impl StoredAnswers {
-    /// Adds the mark for a call of `method` to `keyed`, which [`Self::begin`] has returned for `key` and `sender`.
+    /// Adds the mark of a method's call to `keyed`, which [`Self::begin`] has returned for `key` and `sender`.
     ///
     /// # Errors
-    /// If a caller of another kind has used `key` for `method`.
-    pub(crate) fn mark_method(
+    /// If a caller of another kind has made the same call.
+    pub(crate) fn mark_caller(
         &self,
         mut keyed: Keyed,
         key: &str,
-        method: &str,
         sender: Sender<'_>,
         now_us: i64,
     ) -> Result<Keyed, KeyError> {
         let (own, key_kind) = (CallerKind::of(sender), KeyKind::of(key.as_bytes()) as usize);
+        let request_hash = format!("{:x}", u128::from_le_bytes(keyed.request));
         let is_stored = |mark: OwnedKey| {
             self.store_of(&mark).is_some_and(|store| {
                 store.ring.find(&mark.bytes).is_some() || store.spent[key_kind].contains(&mark.bytes, now_us)
             })
         };
-        if CallerKind::ALL.into_iter().any(|kind| kind != own && is_stored(kind.mark(method, key))) {
+        if CallerKind::ALL.into_iter().any(|kind| kind != own && is_stored(kind.mark(&request_hash, key))) {
             return Err(KeyError::OtherCaller);
         }
-        keyed.markers.push(own.mark(method, key));
+        keyed.markers.push(own.mark(&request_hash, key));
         Ok(keyed)
     }
 }
