@@ -244,8 +244,7 @@ impl<'a> Context<'a> {
         let login = self.login();
         let is_replayed = self.replay(key, login.as_ref(), None, call)?;
         if let (Some(keyed), Some(stored)) = (self.keyed.take(), self.stored_answers()) {
-            let sender = Sender { login: login.as_ref(), user: self.user.as_ref(), scope: None };
-            self.keyed = Some(stored.mark_caller(keyed, key, sender, self.entry.time_us)?);
+            self.keyed = Some(stored.mark_caller(keyed, key, self.user.is_some(), self.entry.time_us)?);
         }
         Ok(is_replayed)
     }

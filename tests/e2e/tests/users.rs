@@ -194,24 +194,26 @@ fn nodes_tell_browsers_and_logins_apart() {
         };
         wait_until("the login has ended", async || is_stranger(&other_tab).await).await?;
 
-        // Two visitors send the same idempotency key and order. Each of them gets an order of their own, and repeating
-        // it at another node gives the same answer. A user with that key may be one of them, who has logged in since.
-        let (keys, order) = (["order-1", "order-2"], r#"{"name": "orders", "amount": 1}"#);
-        let [key, other_key] = keys.map(|key| [format!("idempotency-key: {key}")]);
+        // All three send the same order. Repeating it at another node gives the same answer. With another's key it is
+        // rejected, because a visitor may have got a new secret, or have logged in, since the first attempt.
+        let order = r#"{"name": "orders", "amount": 1}"#;
+        let keys = [1, 2, 3].map(|number| [format!("idempotency-key: order-{number}")]);
         for round in 0..2 {
-            let calls = [(&ann, &key, 1), (&bob, &key, 2), (&eve, &other_key, 3)];
-            for (node, (browser, key, expected)) in calls.into_iter().enumerate() {
-                let node = (node + round) % 3;
-                let answer = browser.ask(&cluster, node, "POST /v1/call/add", key, order).await?;
-                ensure!((answer.status, &answer.body) == (200, &json!({ "ok": expected })), "{}", answer.body);
-            }
-            for (browser, key) in [(&eve, &key), (&ann, &other_key)] {
-                let answer = browser.ask(&cluster, round, "POST /v1/call/add", key, order).await?;
-                ensure!(answer.status == 409 && answer.body["invalid"].is_string(), "{}", answer.body);
+            for (at, browser) in [&ann, &bob, &eve].into_iter().enumerate() {
+                let answer = browser.ask(&cluster, (at + round) % 3, "POST /v1/call/add", &keys[at], order).await?;
+                ensure!((answer.status, &answer.body) == (200, &json!({ "ok": at + 1 })), "{}", answer.body);
             }
         }
-        let other = eve.ask(&cluster, 0, "POST /v1/call/add", &key, r#"{"name": "orders", "amount": 7}"#).await?;
-        ensure!(other.body == json!({ "ok": 10 }), "another call is no retry: {}", other.body);
+        for (at, browser) in [&bob, &eve, &ann].into_iter().enumerate() {
+            let answer = browser.ask(&cluster, at, "POST /v1/call/add", &keys[at], order).await?;
+            ensure!(answer.status == 409 && answer.body["invalid"].is_string(), "{}", answer.body);
+        }
+        // With the same key and another order, each of them gets an order of their own.
+        for (browser, amount, expected) in [(&bob, 7, 10), (&eve, 10, 20)] {
+            let other = json!({ "name": "orders", "amount": amount }).to_string();
+            let answer = browser.ask(&cluster, 0, "POST /v1/call/add", &keys[0], &other).await?;
+            ensure!(answer.body == json!({ "ok": expected }), "{}", answer.body);
+        }
         let without_page = [format!("host: {}", cluster[0].client_address), ann.cookie_header()];
         let stream = TcpStream::connect(&cluster[0].client_address).await?;
         let refused = send(stream, "POST /v1/call/add", &without_page, order).await?;

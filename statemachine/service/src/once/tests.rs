@@ -113,7 +113,7 @@ fn call_method(
     match once.begin(key, sender, request.as_bytes(), now_us)? {
         Ok(answer) => Ok(String::from_utf8_lossy(&answer).into_owned()),
         Err(keyed) => {
-            let keyed = once.mark_caller(keyed, key, sender, now_us)?;
+            let keyed = once.mark_caller(keyed, key, sender.user.is_some(), now_us)?;
             once.end(Some(keyed), now_us.to_string().as_bytes(), now_us, SEED);
             Ok(now_us.to_string())
         }
@@ -133,7 +133,7 @@ fn retry_of_a_method_after_a_login_or_logout_is_never_executed() {
         ("bob 2", sender(Some(&second), Some(&bob))),
     ];
     // A row for each first caller, and a column for each second: Replayed, eXecuted, or rejected.
-    let expected = ["R-----", "-RXR--", "-XR-RR", "---RRX", "---RRX", "---XXR"];
+    let expected = ["R-----", "-R-R--", "--R-RR", "---RRX", "---RRX", "---XXR"];
     for ((name, first), expected) in senders.into_iter().zip(expected) {
         let outcomes = senders.map(|(_, second)| {
             let mut once = StoredAnswers::default();
